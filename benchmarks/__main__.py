@@ -8,8 +8,8 @@ import subprocess
 import sys
 from collections.abc import Sequence
 
-from benchmarks.checkouts import add_beside
-from benchmarks.goals import FAILED, FAULTS, MISSED
+from benchmarks.support.checkouts import add_beside
+from benchmarks.support.goals import FAILED, FAULTS, MISSED
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.exits import EXIT_SIGNAL
 

@@ -14,8 +14,8 @@ from time import perf_counter
 
 import numpy as np
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
 from protocol.radio.analog import Signal, add_noise_, energies, superpose_
 from protocol.random_streams import Purpose, stream
 

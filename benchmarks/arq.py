@@ -10,8 +10,8 @@ from statistics import median
 
 from scipy.optimize import brentq
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import Case, environment, hearsay
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import Case, environment, hearsay
 from protocol.experiment.sections.radio import Radio
 from protocol.radio.link_budget import mean_packet_loss
 

@@ -17,8 +17,8 @@ from time import perf_counter
 import torch
 import torch.distributed as dist
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import Case, environment, hearsay
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import Case, environment, hearsay
 
 LIMIT = 3.0
 WAIT_WALL_S = 300.0

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
 
-from benchmarks import call_counter
-from benchmarks.checkouts import (
+from benchmarks.support import call_counter
+from benchmarks.support.checkouts import (
     THIS_CHECKOUT,
     add_beside,
     finished_run,
@@ -24,9 +24,9 @@ from benchmarks.checkouts import (
     parse_checkout,
     reports_after_warm_up,
 )
-from benchmarks.goals import Count, Goal, Result, judge
-from benchmarks.measuring import measuring
-from benchmarks.runs import TREE
+from benchmarks.support.goals import Count, Goal, Result, judge
+from benchmarks.support.measuring import measuring
+from benchmarks.support.runs import TREE
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
 from protocol.errors import RunError

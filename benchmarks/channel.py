@@ -14,8 +14,8 @@ from time import perf_counter
 
 import numpy as np
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
 from protocol.link.bit_errors import receive
 from protocol.random_streams import Purpose, stream
 from protocol.wire.codecs.codec import Layout, encode

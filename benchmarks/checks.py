@@ -17,8 +17,8 @@ from time import process_time, thread_time
 from typing import Any
 
 import hearsay
-from benchmarks import runs
-from benchmarks.goals import Goal, judge
+from benchmarks.support import runs
+from benchmarks.support.goals import Goal, judge
 
 LIMIT_PERCENT = 2
 
@@ -118,7 +118,7 @@ def script_share(params: str, local_steps: int, num_steps: int) -> float:
 
 def script() -> None:
     """Run `own_loop.py` with timed checks, and append their share to a file."""
-    from benchmarks import own_loop
+    from benchmarks.support import own_loop
     from node.script.checks import checks
 
     timer = Timer()

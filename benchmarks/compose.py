@@ -8,8 +8,8 @@ import argparse
 import os
 from pathlib import Path
 
-from benchmarks.goals import Goal, judge
-from benchmarks.measuring import latency, measuring
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.measuring import latency, measuring
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import Options, parse_request
 from hearsay.cli.bench.containers import IMAGES, require_docker

@@ -27,7 +27,7 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.ticker import LogLocator, NullLocator
 
-from benchmarks.runs import environment
+from benchmarks.support.runs import environment
 from coordinator.network.network import Network, lay_out, row
 from coordinator.results.figures.drawing import INK, PALE, RUN_STYLES, Dash, dress
 from node.aggregation.create import create_aggregator

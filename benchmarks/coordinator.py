@@ -28,8 +28,8 @@ import zmq
 import zmq.asyncio
 from safetensors.numpy import save_file
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
 from coordinator.results.summary.summary import Summary
 from protocol.errors import RunError
 from protocol.host.network.connections import use_key

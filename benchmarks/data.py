@@ -17,8 +17,8 @@ from time import perf_counter
 import numpy as np
 import psutil
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment, run
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment, run
 from protocol.host.system import process_memory_bytes
 
 DEVICES = 8

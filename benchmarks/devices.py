@@ -8,8 +8,8 @@ from tempfile import TemporaryDirectory
 import numpy as np
 from sklearn.datasets import load_digits
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment, run
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment, run
 
 LIMIT = 1.2
 """Largest allowed ratio of the time that a round takes for each device."""

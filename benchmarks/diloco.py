@@ -1,6 +1,6 @@
 """DiLoCo against torchft's: `make peers`, then `python -m benchmarks.diloco`.
 
-Both run in the same training loop and the same processes, which `benchmarks.diloco_ranks` describes.
+Both run in the same training loop and the same processes, which `benchmarks.support.diloco_ranks` describes.
 The baseline is the faster of torchft's two kinds of all-reduce. The only goal is that all variants compute
 the same parameters. The benchmark runs in a network namespace whose only interface is loopback.
 """
@@ -12,11 +12,11 @@ from pathlib import Path
 
 import numpy as np
 
-from benchmarks.goals import Goal, judge
-from benchmarks.loopback import isolate
-from benchmarks.measuring import measuring
 from benchmarks.peers import PEERS_PYTHON
-from benchmarks.runs import RUN_WALL_S, environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.loopback import isolate
+from benchmarks.support.measuring import measuring
+from benchmarks.support.runs import RUN_WALL_S, environment
 from hearsay.cli.bench.cases import WARMUP_ROUNDS
 from hearsay.cli.bench.program import output_of
 from protocol.errors import BadInput
@@ -41,7 +41,13 @@ def main() -> None:
         }
         for params in [args.params] if args.params else ROUNDS:
             rounds = WARMUP_ROUNDS + (args.rounds or ROUNDS[params])
-            command = [str(args.python), "-m", "benchmarks.diloco_ranks", str(folder), f"--params={params}"]
+            command = [
+                str(args.python),
+                "-m",
+                "benchmarks.support.diloco_ranks",
+                str(folder),
+                f"--params={params}",
+            ]
             command += [f"--devices={args.devices}", f"--local-steps={args.local_steps}"]
             command += [f"--rounds={rounds}", f"--repeats={args.repeats}"]
             answer = output_of("DiLoCo", command, interrupt, timeout_wall_s=RUN_WALL_S, variables=variables)

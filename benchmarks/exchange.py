@@ -12,10 +12,17 @@ from pathlib import Path
 from statistics import fmean
 from typing import NamedTuple
 
-from benchmarks import exchange_timer
-from benchmarks.checkouts import THIS_CHECKOUT, add_beside, check_repeats, finished_run, in_turns, run_command
-from benchmarks.goals import TimeRatio, judge
-from benchmarks.measuring import measuring
+from benchmarks.support import exchange_timer
+from benchmarks.support.checkouts import (
+    THIS_CHECKOUT,
+    add_beside,
+    check_repeats,
+    finished_run,
+    in_turns,
+    run_command,
+)
+from benchmarks.support.goals import TimeRatio, judge
+from benchmarks.support.measuring import measuring
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS
 from protocol.errors import RunError

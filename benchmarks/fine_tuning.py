@@ -12,7 +12,7 @@ import torch
 from torch.nn.functional import cross_entropy
 
 import hearsay
-from benchmarks.runs import environment
+from benchmarks.support.runs import environment
 from node.workloads.data.datasets import open_data
 from node.workloads.images.catalogue import IMAGE_SETS
 from node.workloads.images.store import open_images

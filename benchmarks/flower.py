@@ -14,10 +14,10 @@ from copy import deepcopy
 from pathlib import Path
 from statistics import mean, median
 
-from benchmarks.goals import Goal, judge
-from benchmarks.loopback import isolate
-from benchmarks.measuring import measuring
-from benchmarks.runs import RUN_WALL_S, TREE, environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.loopback import isolate
+from benchmarks.support.measuring import measuring
+from benchmarks.support.runs import RUN_WALL_S, TREE, environment
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
 from hearsay.cli.bench.measure import measure_run
@@ -78,7 +78,7 @@ def _compare(
     """Print all times of a model size; return the ratios of Hearsay's rounds to those of `start_server`."""
 
     def flower(program: str, rounds: int) -> str:
-        command = [str(args.python), "-m", f"benchmarks.{program}", f"--params={params}"]
+        command = [str(args.python), "-m", f"benchmarks.support.{program}", f"--params={params}"]
         command += [f"--devices={ours[ALONG_TREE].devices}", f"--rounds={rounds}"]
         variables = os.environ | OFFLINE | {"PYTHONPATH": str(Path(__file__).parents[1])}
         variables |= {"FLWR_HOME": str(folder), "TMPDIR": str(folder)}

@@ -10,8 +10,8 @@ from time import perf_counter
 import torch
 from torch.nn.functional import cross_entropy
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
 from node.learning.source import Share
 from node.learning.training import Trainer
 from node.workloads.data.datasets import open_all

@@ -13,7 +13,7 @@ from math import nan
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.goals import Count, Goal, Result, judge
+from benchmarks.support.goals import Count, Goal, Result, judge
 
 ROOT = Path(__file__).parents[1]
 TOLERANCE = 1.03
@@ -95,7 +95,7 @@ def measure(checkout: Path, rows: list[Row], millions: float) -> dict[Row, float
     """Run this checkout's script with the packages of any checkout; a case that fails gives NaN."""
     cases = dict.fromkeys(case for row in rows for case in (row.case, row.baseline) if case)
     done = subprocess.run(
-        [sys.executable, "-P", ROOT / "benchmarks" / "large_ranks.py", str(millions), *cases],
+        [sys.executable, "-P", ROOT / "benchmarks/support/large_ranks.py", str(millions), *cases],
         env=os.environ | {"PYTHONPATH": str(checkout), "OMP_NUM_THREADS": "1"},
         stdout=subprocess.PIPE,
         check=False,

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.goals import Goal, judge
+from benchmarks.support.goals import Goal, judge
 from hearsay.cli.bench.record import Measurement, read
 
 METHODS = ("dpsgd", "fedavg", "diloco", "sparseloco")
@@ -60,7 +60,7 @@ def main() -> None:
         with TemporaryDirectory() as name:
             folder = Path(name)
             (folder / "run.toml").write_text(EXPERIMENT.format(devices=DEVICES, hidden=LINKS[link]))
-            shutil.copy(Path(__file__).with_name("sleeping_model.py"), folder)
+            shutil.copy(Path(__file__).parent / "support" / "sleeping_model.py", folder)
             real = _measurements([*_hosts(args.sites, link), *inside], folder, "host0/out")
             local = _measurements([*BENCH, "run.toml", methods, f"--link={link}", "--out=out"], folder, "out")
         for method in args.methods:

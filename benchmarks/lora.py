@@ -7,8 +7,8 @@ from time import process_time
 
 import torch
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
 from node.learning.source import InMemory, Share
 from node.learning.training import Trainer
 from node.workloads.language.tasks import LanguageModelling

@@ -16,7 +16,7 @@ from threading import Event
 import psutil
 
 import hearsay
-from benchmarks.goals import Goal, judge
+from benchmarks.support.goals import Goal, judge
 from coordinator.launch.resources.footprint import MIB, footprint
 from node.commands.survey import survey
 from protocol.host.threads import start_thread

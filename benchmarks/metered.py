@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic, sleep
 
-from benchmarks.goals import Goal, judge
+from benchmarks.support.goals import Goal, judge
 
 LIMIT_MB_PER_DAY = 2
 START_WALL_S = 600

@@ -4,8 +4,8 @@ import argparse
 import tomllib
 from statistics import median
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment, run
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment, run
 from coordinator.network.network import lay_out
 from protocol.experiment.files.overrides import with_overrides
 

@@ -18,8 +18,8 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import HIDDEN, environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import HIDDEN, environment
 from coordinator.results.history.history import history
 from coordinator.results.log.event_log import read_events
 from protocol.wire.frame import HEADER_BYTES
@@ -162,7 +162,7 @@ def _sent_bytes() -> list[int]:
 
 
 def _plain_wall_s(frame_bytes: int, rounds: int) -> float:
-    program = "import sys, benchmarks.plain_tcp as plain; plain.main(*sys.argv[1:])"
+    program = "import sys, benchmarks.support.plain_tcp as plain; plain.main(*sys.argv[1:])"
     with ExitStack() as stack:
         processes = []
         for number, site in enumerate(SITES):

@@ -22,10 +22,10 @@ from statistics import fmean
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from benchmarks.goals import Goal, judge
-from benchmarks.overlap_site import TORCHFT, Arm
 from benchmarks.peers import PEERS_PYTHON
-from benchmarks.runs import environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.overlap_site import TORCHFT, Arm
+from benchmarks.support.runs import environment
 
 METHODS = ("diloco", "dpsgd", "sparseloco")
 """FedAvg is missing, since a server needs a coordinator, and these sites have none."""
@@ -99,7 +99,7 @@ def sites(text: Path, python: Path) -> Iterator[Train]:
                 *assignments,
                 str(python),
                 "-m",
-                "benchmarks.overlap_site",
+                "benchmarks.support.overlap_site",
                 str(text),
             ]
             process = subprocess.Popen(

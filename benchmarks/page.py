@@ -21,9 +21,9 @@ from urllib.request import urlopen
 import psutil
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from benchmarks.goals import Goal, judge
-from benchmarks.long_log import write_run
-from benchmarks.runs import environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.long_log import write_run
+from benchmarks.support.runs import environment
 from coordinator.results.log.event_log import has_log
 from coordinator.results.log.tail import LogTail
 from protocol.experiment.sections.runtime import Log

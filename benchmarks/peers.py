@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from benchmarks.goals import Goal, judge
-from benchmarks.loopback import isolate
-from benchmarks.measuring import measuring
-from benchmarks.runs import RUN_WALL_S, environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.loopback import isolate
+from benchmarks.support.measuring import measuring
+from benchmarks.support.runs import RUN_WALL_S, environment
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
 from hearsay.cli.bench.measure import measure_run
@@ -104,8 +104,8 @@ def own_round(experiment: Experiment, folder: Path, interrupt: Interrupt) -> Rou
 
 
 def peer_round(python: Path, library: str, params: str, rounds: int, interrupt: Interrupt) -> Round:
-    """Run a library of `benchmarks.peer_ranks`, and measure the rounds after the warm-up."""
-    command = [str(python), "-m", "benchmarks.peer_ranks", library, f"--params={params}"]
+    """Run a library of `benchmarks.support.peer_ranks`, and measure the rounds after the warm-up."""
+    command = [str(python), "-m", "benchmarks.support.peer_ranks", library, f"--params={params}"]
     command += [f"--devices={DEVICES}", f"--rounds={WARMUP_ROUNDS + rounds}"]
     variables = os.environ | {"PYTHONPATH": str(Path(__file__).parents[1]), "GLOO_SOCKET_IFNAME": "lo"}
     answer = output_of(library, command, interrupt, timeout_wall_s=RUN_WALL_S, variables=variables)

@@ -13,8 +13,8 @@ from typing import Literal
 
 import numpy as np
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
 from coordinator.network.network import lay_out
 from coordinator.schedule.epochs import Epochs, Reports
 from coordinator.schedule.pricing.cost_from_snr import CostInputs

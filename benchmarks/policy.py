@@ -12,9 +12,9 @@ from statistics import linear_regression
 from tempfile import TemporaryDirectory
 from time import sleep
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
-from benchmarks.side_by_side import LOOK_WALL_S, WatchedRun, cpu_s, watched
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
+from benchmarks.support.side_by_side import LOOK_WALL_S, WatchedRun, cpu_s, watched
 
 LIMIT = 1.05
 WARMUP_ROUNDS = 3

@@ -19,8 +19,8 @@ import pandas as pd
 from sklearn import compose, impute, linear_model, pipeline, preprocessing
 
 import hearsay
-from benchmarks.goals import Goal, judge
 from benchmarks.quality import Table
+from benchmarks.support.goals import Goal, judge
 
 DICTIONARIES = Path(__file__).with_name("dictionaries")
 NUM_SITES = 4

@@ -22,7 +22,7 @@ import pandas as pd
 from sklearn import compose, ensemble, impute, linear_model, metrics, neural_network, pipeline, preprocessing
 
 import hearsay
-from benchmarks.goals import Goal, judge
+from benchmarks.support.goals import Goal, judge
 
 SEEDS = (1, 2, 3)
 PR_SET_CHILD_SUBREAPER = 36

@@ -6,8 +6,8 @@ Runs of the two alternate, so that a machine whose speed drifts affects both ali
 import argparse
 from statistics import median
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import Case, environment, hearsay
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import Case, environment, hearsay
 
 LIMIT = 1.5
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from statistics import median
 
-from benchmarks.checkouts import (
+from benchmarks.support.checkouts import (
     THIS_CHECKOUT,
     add_beside,
     check_repeats,
@@ -17,8 +17,8 @@ from benchmarks.checkouts import (
     in_turns,
     reports_after_warm_up,
 )
-from benchmarks.goals import Goal, Result, TimeRatio, judge
-from benchmarks.measuring import latency, measuring
+from benchmarks.support.goals import Goal, Result, TimeRatio, judge
+from benchmarks.support.measuring import latency, measuring
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, Options, Request, parse_request, settings
 from hearsay.cli.bench.limits import measure_limits

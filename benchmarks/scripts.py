@@ -19,12 +19,12 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import hearsay
-from benchmarks import runs
-from benchmarks.goals import Goal, judge
-from benchmarks.own_loop import LEARNING_RATE
-from benchmarks.side_by_side import LOOK_WALL_S, WatchedRun, give_turn, stopped, watched
+from benchmarks.support import runs
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.own_loop import LEARNING_RATE
+from benchmarks.support.side_by_side import LOOK_WALL_S, WatchedRun, give_turn, stopped, watched
 
-SCRIPT = Path(__file__).with_name("own_loop.py")
+SCRIPT = Path(__file__).parent / "support" / "own_loop.py"
 
 
 class Setup(NamedTuple):

@@ -20,9 +20,9 @@ import torch
 from numpy.typing import NDArray
 
 from benchmarks.flower import FLOWER_PYTHON, OFFLINE
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import RUN_WALL_S, environment
-from benchmarks.secure_sum_flower import vectors
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import RUN_WALL_S, environment
+from benchmarks.support.secure_sum_flower import vectors
 from node.aggregation.secure.ledger import digest_of
 from node.aggregation.secure.masks import Masks, add_shares, largest_value, mean_of
 from protocol.arrays import Bytes
@@ -97,7 +97,7 @@ def _measure(models: NDArray[np.float32], repeats: int) -> tuple[float, float]:
 
 
 def _measure_flower(python: Path, *numbers: int) -> tuple[float, float]:
-    program = Path(__file__).with_name("secure_sum_flower.py")
+    program = Path(__file__).parent / "support" / "secure_sum_flower.py"
     finished = subprocess.run(
         [python, "-P", program, *map(str, numbers)],
         env=os.environ | OFFLINE | {"OMP_NUM_THREADS": "1"},

@@ -23,7 +23,7 @@ import torch
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 import hearsay
-from benchmarks.goals import Goal, judge
+from benchmarks.support.goals import Goal, judge
 from coordinator.results.log.event_log import read_events
 from hearsay.settings import Settings
 from node.workloads.language.text import fetch_shakespeare, python_documents, shakespeare

@@ -15,10 +15,10 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import hearsay
-from benchmarks import runs
-from benchmarks.goals import Goal, judge
+from benchmarks.support import runs
+from benchmarks.support.goals import Goal, judge
 
-SCRIPT = Path(__file__).with_name("slow_site_loop.py")
+SCRIPT = Path(__file__).parent / "support" / "slow_site_loop.py"
 LOCAL_STEPS = 20
 SLOWDOWN = 5
 NUM_LAST = 3

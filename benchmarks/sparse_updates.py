@@ -9,7 +9,7 @@ from math import inf
 from pathlib import Path
 from statistics import fmean
 
-from benchmarks.goals import Goal, judge
+from benchmarks.support.goals import Goal, judge
 from benchmarks.two_bits import SEEDS, Runs
 from hearsay.settings import Settings
 

@@ -15,9 +15,9 @@ from typing import Any
 
 import psutil
 
-from benchmarks.checkouts import THIS_CHECKOUT, add_beside
-from benchmarks.goals import Count, Goal, Result, judge
-from benchmarks.runs import HIDDEN, Case, environment, hearsay
+from benchmarks.support.checkouts import THIS_CHECKOUT, add_beside
+from benchmarks.support.goals import Count, Goal, Result, judge
+from benchmarks.support.runs import HIDDEN, Case, environment, hearsay
 
 LOOK_WALL_S = 0.02
 MEMORY_TOLERANCE = 1.05

@@ -16,9 +16,9 @@ from time import monotonic, sleep
 
 import zmq
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
 from benchmarks.startup import pids_after_round, running, write_experiment
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
 from coordinator.launch.takeover import CoordinatorState, state_file
 from coordinator.results.history.history import history
 from coordinator.results.log.event_log import read_events, read_lines

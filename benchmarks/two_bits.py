@@ -16,7 +16,7 @@ from statistics import fmean
 from tempfile import TemporaryDirectory
 
 import hearsay
-from benchmarks.goals import Goal, judge
+from benchmarks.support.goals import Goal, judge
 from coordinator.results.folder.run_folder import SUMMARY
 from hearsay.settings import Settings
 

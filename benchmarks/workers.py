@@ -21,14 +21,14 @@ from typing import NamedTuple
 
 import psutil
 
-from benchmarks.goals import Goal, judge
-from benchmarks.runs import environment
-from benchmarks.side_by_side import cpu_s, family, stopped
+from benchmarks.support.goals import Goal, judge
+from benchmarks.support.runs import environment
+from benchmarks.support.side_by_side import cpu_s, family, stopped
 from coordinator.launch.describe import fetch
 from node.workloads.images.files import data_folder
 from protocol.experiment.files.toml_file import load
 
-SCRIPT = Path(__file__).with_name("hand_written.py")
+SCRIPT = Path(__file__).parent / "support" / "hand_written.py"
 FEW, MANY = 64, 1000
 LIMITS = {"mlp": 1.5, "cnn": 1.1}
 """CPU time of a run over that of the loop script."""

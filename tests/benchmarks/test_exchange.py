@@ -5,8 +5,8 @@ from argparse import ArgumentTypeError
 import pytest
 
 from benchmarks.calls import case_settings
-from benchmarks.checkouts import in_turns, parse_checkout
 from benchmarks.exchange import time_exchanges
+from benchmarks.support.checkouts import in_turns, parse_checkout
 from coordinator.control.interrupt import Interrupt
 from tests.support import ROOT
 

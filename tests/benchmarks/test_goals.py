@@ -8,7 +8,7 @@ import pytest
 
 from benchmarks import rounds
 from benchmarks.__main__ import COMPARING, PROGRAMS, main, run_all
-from benchmarks.goals import TIME_TOLERANCE, Count, Goal, TimeRatio
+from benchmarks.support.goals import TIME_TOLERANCE, Count, Goal, TimeRatio
 from hearsay.cli.bench.cases import Options, parse_request
 from hearsay.cli.bench.record import SizeRecord
 from tests.support import ROOT
@@ -55,7 +55,7 @@ def run(tmp_path, monkeypatch, capsys):
 
     def run(**programs):
         for name, text in programs.items():
-            (tmp_path / f"{name}.py").write_text(f"from benchmarks.goals import *\n{text}")
+            (tmp_path / f"{name}.py").write_text(f"from benchmarks.support.goals import *\n{text}")
         code = run_all([[name] for name in programs])
         return code, [line for line in capsys.readouterr().out.partition("== missed")[2].splitlines() if line]
 
@@ -101,13 +101,15 @@ def test_make_bench_compares_with_the_last_release():
 
 def test_every_module_serves_the_manual():
     """A page names it, or a module that does so uses it."""
-    unused = {file.stem: file.read_text() for file in (ROOT / "benchmarks").glob("[!_]*.py")}
+    unused = {file.stem: file.read_text() for file in (ROOT / "benchmarks").rglob("[!_]*.py")}
     pages = "".join(page.read_text() for page in (ROOT / "docs").rglob("*.md"))
     used = [name for name in unused if re.search(rf"benchmarks[./]{name}\b", pages)]
     while used:
         text = unused.pop(used.pop())
         used += [
-            name for name in unused.keys() - used if re.search(rf"(benchmarks\W|import |\"){name}\b", text)
+            name
+            for name in unused.keys() - used
+            if re.search(rf"(benchmarks\W|support\W|import |\"){name}\b", text)
         ]
     assert not list(unused)
 

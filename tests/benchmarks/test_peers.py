@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from benchmarks import diloco_ranks, flower, loopback, peer_ranks
+from benchmarks import flower
+from benchmarks.support import diloco_ranks, loopback, peer_ranks
 
 
 def have_interfaces(monkeypatch, **are_up):

@@ -223,15 +223,23 @@ def checkout():
         texts = (file.read_text() for glob in globs for file in ROOT.glob(glob))
         return {name for text in texts for name in re.findall(pattern, text, re.MULTILINE)}
 
+    def is_program(file):
+        return '\nif __name__ == "' in file.read_text()
+
     files = [file for folder in ("experiments", "examples") for file in ROOT.glob(f"{folder}/**/*.toml")]
     modules = [*ROOT.glob("benchmarks/*.py"), *ROOT.glob("node/**/*.py")]
+    programs = [file.relative_to(ROOT) for file in modules if is_program(file)]
+    # `python -m benchmarks.NAME` also finds these.
+    programs += [
+        f"benchmarks/{file.name}" for file in ROOT.glob("benchmarks/support/*.py") if is_program(file)
+    ]
     named = {
         "make": found(r"^([a-z-]+):", "Makefile"),
         "extra": tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"],
         "compose": found(r"\$\{([A-Z_]+)", "docker/*.yaml") | found(r"^ARG (\w+)", "docker/Dockerfile"),
         "variable": found(r'"(HEARSAY_(?!TEST)[A-Z_]+)"', *(f"{one}/**/*.py" for one in PACKAGES)),
         "file": [file.relative_to(ROOT) for file in files],
-        "program": [file.relative_to(ROOT) for file in modules if '\nif __name__ == "' in file.read_text()],
+        "program": programs,
     }
     yield from ((f"{kind} {name}", True) for kind, names in named.items() for name in names)
 

@@ -93,7 +93,7 @@ def test_ranks_have_the_bits_of_other_transports():
 def test_over_nccl_the_model_stays_on_the_gpu(commands):
     """Each rank also checks its mean."""
     program = commands.python(
-        "import json; from benchmarks import large_ranks as it; it.NUM_ROUNDS = 3\n"
+        "import json; from benchmarks.support import large_ranks as it; it.NUM_ROUNDS = 3\n"
         "print(json.dumps(it.run_ranks(it.Case('dpsgd', 'nccl', has_gradients=False), 512)))"
     )
     stdout, stderr = program.communicate(300)

@@ -17,8 +17,8 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import vector_to_parameters
 
 import hearsay
-from benchmarks.diloco_ranks import torchft_manager
-from benchmarks.small_transformer import CONTEXT, Transformer
+from benchmarks.support.diloco_ranks import torchft_manager
+from benchmarks.support.small_transformer import CONTEXT, Transformer
 from node.aggregation.aggregator import Outcome
 from node.averager import Averager
 from node.records.outputs import LocalUpdate

@@ -1,4 +1,4 @@
-"""The clients' step, and the ClientApp of `benchmarks.flower_superlink`.
+"""The clients' step, and the ClientApp of `benchmarks.support.flower_superlink`.
 
 A SuperNode starts a new process for each message, so this module imports as little as it can: nothing of
 Hearsay, and not `torch.optim`, whose first optimiser loads `torch._dynamo`.

@@ -14,7 +14,7 @@ from time import monotonic, sleep
 
 import psutil
 
-from benchmarks.runs import RUN_WALL_S
+from benchmarks.support.runs import RUN_WALL_S
 from coordinator.results.log.event_log import has_log
 from coordinator.results.log.tail import LogTail
 from protocol.experiment.sections.runtime import Log

@@ -17,9 +17,9 @@ from tempfile import TemporaryDirectory
 
 import numpy as np
 
-from benchmarks.flower_peer import first_arrays
-from benchmarks.loopback import is_isolated
-from benchmarks.runs import HIDDEN
+from benchmarks.support.flower_peer import first_arrays
+from benchmarks.support.loopback import is_isolated
+from benchmarks.support.runs import HIDDEN
 
 LOOPBACK = "127.0.0.1"
 POLL_WALL_S = 0.25
@@ -57,7 +57,9 @@ poll-wall-s = {poll_wall_s}
 
 def main() -> None:
     """Start the federation, submit the app, and print its times."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.flower_superlink", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.support.flower_superlink", description=__doc__
+    )
     parser.add_argument("--devices", type=int, required=True, help="SuperNodes")
     parser.add_argument("--params", choices=tuple(HIDDEN), required=True, help="model size")
     parser.add_argument("--rounds", type=int, required=True, help="rounds, with the warm-up")

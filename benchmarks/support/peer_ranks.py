@@ -20,7 +20,7 @@ import torch
 import torch.distributed as dist
 from torch.nn.functional import cross_entropy
 
-from benchmarks.loopback import is_isolated
+from benchmarks.support.loopback import is_isolated
 from node.bench.baseline import CLASSES, SIZES
 from node.learning.model.flat_model import FlatModel
 from node.workloads.models.build import build
@@ -82,7 +82,7 @@ LIBRARIES = {"Decent-DP": decent_dp, "hivemind": hivemind}
 
 def main() -> None:
     """Run the devices and print their clocks, shape (devices, rounds + 1, 2)."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.peer_ranks", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.support.peer_ranks", description=__doc__)
     parser.add_argument("library", choices=tuple(LIBRARIES))
     parser.add_argument("--devices", type=int, required=True, help="a power of two")
     parser.add_argument("--params", choices=tuple(SIZES), required=True, help="model size")

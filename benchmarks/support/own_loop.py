@@ -18,7 +18,7 @@ BATCH_SIZE, NUM_SAMPLES, LEARNING_RATE = 32, 512, 1e-5
 
 
 def main() -> None:
-    """Train the multilayer perceptron of `benchmarks.runs` on random samples, one step per round."""
+    """Train the multilayer perceptron of `benchmarks.support.runs` on random samples, one step per round."""
     widths, rounds = [784, *json.loads(sys.argv[1]), 10], int(sys.argv[2])
     layers = [layer for shape in pairwise(widths) for layer in (nn.Linear(*shape), nn.ReLU())]
     model = nn.Sequential(*layers[:-1])

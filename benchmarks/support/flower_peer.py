@@ -4,7 +4,7 @@ The server is this process, and each client is a process with one torch thread. 
 one SGD step. Nothing is evaluated or logged. Prints the duration of each round, as JSON.
 
 `start_server` and `start_client` are deprecated, but they keep a process and a stream for each client, which
-makes them Flower's fastest runtime. `benchmarks.flower_superlink` runs their successors.
+makes them Flower's fastest runtime. `benchmarks.support.flower_superlink` runs their successors.
 """
 
 import argparse
@@ -23,8 +23,8 @@ from flwr.common import NDArrays, Parameters, Scalar, ndarrays_to_parameters  # 
 from flwr.server import ServerConfig, start_server  # type: ignore[import-not-found]
 from flwr.server.strategy import FedAvg  # type: ignore[import-not-found]
 
-from benchmarks.flower_client import BATCH_SIZE, Learner
-from benchmarks.runs import HIDDEN
+from benchmarks.support.flower_client import BATCH_SIZE, Learner
+from benchmarks.support.runs import HIDDEN
 from node.bench.baseline import CLASSES, SIZES
 from node.workloads.models.build import build
 
@@ -81,7 +81,7 @@ class TimedFedAvg(FedAvg):  # type: ignore[misc]
 
 def main() -> None:
     """Serve all rounds and print their durations in seconds."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.flower_peer", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.support.flower_peer", description=__doc__)
     parser.add_argument("--devices", type=int, required=True, help="clients")
     parser.add_argument("--params", choices=tuple(HIDDEN), required=True, help="model size")
     parser.add_argument("--rounds", type=int, required=True, help="rounds, with the warm-up")
@@ -92,7 +92,7 @@ def main() -> None:
         address = f"127.0.0.1:{probe.getsockname()[1]}"
     # A process cannot be forked once it uses gRPC; the fork server has only imported it.
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["flwr.compat.client.app", "benchmarks.flower_peer"])
+    context.set_forkserver_preload(["flwr.compat.client.app", "benchmarks.support.flower_peer"])
 
     def start_clients() -> None:
         for device in range(args.devices):

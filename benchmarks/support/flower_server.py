@@ -1,4 +1,4 @@
-"""The ServerApp of `benchmarks.flower_superlink`: Flower's FedAvg over all clients, without evaluation."""
+"""The ServerApp of `flower_superlink.py`: Flower's FedAvg over all clients, without evaluation."""
 
 import json
 from pathlib import Path

@@ -26,7 +26,7 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector
 
 import hearsay
-from benchmarks.loopback import is_isolated
+from benchmarks.support.loopback import is_isolated
 from node.bench.baseline import CLASSES, SIZES
 from node.workloads.models.build import build
 
@@ -152,7 +152,7 @@ VARIANTS = {
 
 def main() -> None:
     """Run the devices. Clocks have the shape (devices, repeats, rounds + 1, 2)."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.diloco_ranks", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.support.diloco_ranks", description=__doc__)
     parser.add_argument("folder", type=Path, help="for the files of the runs")
     parser.add_argument("--devices", type=int, required=True)
     parser.add_argument("--params", choices=tuple(SIZES), required=True, help="model size")

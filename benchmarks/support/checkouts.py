@@ -13,13 +13,13 @@ from typing import Any, TypeVar
 
 import tomli_w
 
-from benchmarks.runs import RUN_WALL_S
+from benchmarks.support.runs import RUN_WALL_S
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS
 from hearsay.cli.bench.program import output_of
 from protocol.experiment.files.custom_options import Table
 
-THIS_CHECKOUT = Path(__file__).resolve().parents[1]
+THIS_CHECKOUT = Path(__file__).resolve().parents[2]
 Measured = TypeVar("Measured")
 
 

@@ -1,0 +1,1 @@
+"""What the benchmarks share or start: measuring code, baselines, models and the programs of ranks."""
