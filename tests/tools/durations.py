@@ -19,7 +19,7 @@ import psutil
 import pytest
 
 RECORD = "tests/slow.txt"
-HEADER = "# The slow tests: CPU seconds, wall-clock seconds and name. CONTRIBUTING.md says how to refresh it."
+HEADER = "# The slow tests: CPU seconds, wall-clock seconds and name. See docs/developers/testing.md."
 SLOW_CPU_S = 0.06
 SLOW_WALL_S = 2.0
 # These tests compute in processes that are not children of pytest, so most of their CPU time is unknown.
