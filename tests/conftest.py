@@ -23,6 +23,7 @@ from protocol.experiment.files.toml_file import load
 from protocol.host.notes import name_program, note, take_warnings
 from protocol.wire.node_calls import Description
 from tests.support import ROOT
+from tests.support.build_once import build_once
 from tests.support.forked_python import write_program
 from tests.support.hold import VARIABLE, Hold
 from tests.support.preloaded import Commands
@@ -223,6 +224,14 @@ def shell(commands, tmp_path_factory):
     shell = Shell(commands, tmp_path_factory.mktemp("shell"))
     yield shell
     end_session(shell.process)
+
+
+@pytest.fixture(scope="session")
+def once(request, tmp_path_factory):
+    """Return a function that builds a folder once for all workers; see `build_once`."""
+    base = tmp_path_factory.getbasetemp()
+    common = (base.parent if hasattr(request.config, "workerinput") else base) / "once"
+    return partial(build_once, common=common)
 
 
 @pytest.fixture(scope="session")

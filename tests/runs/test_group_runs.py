@@ -32,22 +32,24 @@ assert_close = partial(torch.testing.assert_close, atol=1e-5, rtol=0)
 
 
 @pytest.fixture(scope="module")
-def folder(forked_python, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("groups")
-    for name, text in FILES.items():
-        (folder / f"{name}.toml").write_text(f'name = "{name}"\n{text}{COMMON}')
-    finish(["tests.support.group_script", str(folder), *FILES], ROOT, forked_python)
-    return folder
+def folder(forked_python, once):
+    def build(folder):
+        for name, text in FILES.items():
+            (folder / f"{name}.toml").write_text(f'name = "{name}"\n{text}{COMMON}')
+        finish(["tests.support.group_script", str(folder), *FILES], ROOT, forked_python)
+
+    return once(build)[0]
 
 
 @pytest.mark.parametrize("name", [name for name in FILES if "resumed" not in name])
-def test_groups_equal_plain_devices(folder, name):
+def test_groups_equal_plain_devices(folder, name, tmp_path):
     models, plain = [group_script.Net(device) for device in range(2)], {}
     expected = rehearse(
         load_for_script(folder / f"{name}.toml", ['transport.kind="zmq"']),
         script=lambda device: plain.update({device: group_script.train(models[device])[1]}),
     )
-    [parent] = folder.glob(f"runs/{name}-*")
+    [run] = folder.glob(f"runs/{name}-*")
+    parent = shutil.copytree(run, tmp_path / "run")  # loading it writes the merged run
     summary, sites = hearsay.load(parent).summary, read_sites(find_sites([parent]))
     assert (summary.how, summary.valid) == ("finished", True)
     assert ["trained alone" in line for line in summary.warnings] == ([] if "sleep" in name else [True])
@@ -86,7 +88,7 @@ def test_shards_resume_bit_for_bit(folder):
 
 @pytest.mark.parametrize("rank", [0, 1])
 def test_a_missing_rank_is_named(folder, tmp_path, rank):
-    ignored = shutil.ignore_patterns("merged", f"device-1-rank-{rank}")
+    ignored = shutil.ignore_patterns(f"device-1-rank-{rank}")
     copy = shutil.copytree(next(folder.glob("runs/fsdp-*")), tmp_path / "run", ignore=ignored)
     with pytest.raises(BadInput, match=f"add the folder of its rank {rank}"):
         hearsay.load(copy)

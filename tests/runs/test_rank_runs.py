@@ -39,13 +39,16 @@ def check(run, folder, name):
 
 
 @pytest.fixture(scope="module")
-def torchrun(tmp_path_factory):
+def torchrun(once):
     """Return the folder and the output of one torchrun, whose ranks join a run for each file."""
-    folder = tmp_path_factory.mktemp("torchrun")
-    for name, text in FILES.items():
-        (folder / f"{name}.toml").write_text(f'name = "{name}"\n{text}{COMMON}')
-    launcher = ["torch.distributed.run", "--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=3"]
-    return folder, finish([*launcher, SCRIPT, *(f"{name}.toml" for name in FILES)], folder)
+
+    def build(folder):
+        for name, text in FILES.items():
+            (folder / f"{name}.toml").write_text(f'name = "{name}"\n{text}{COMMON}')
+        launcher = ["torch.distributed.run", "--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=3"]
+        return finish([*launcher, SCRIPT, *(f"{name}.toml" for name in FILES)], folder)
+
+    return once(build)
 
 
 @pytest.mark.parametrize("name", FILES)

@@ -56,13 +56,19 @@ def sites(tmp_path):
 
 
 @pytest.fixture(scope="module")
-def whole(shell, tmp_path_factory):
+def whole(shell, once):
     """Return the folder and the output of a run that nobody disturbed."""
-    file = write_sites(tmp_path_factory.mktemp("sites"))
-    out = file.parent / "run"
-    code, stdout, stderr = shell("run", file, "--out", out, "--no-figure", "--compare", "isolated")
-    assert code == 0, stderr
-    return out, stdout + stderr
+
+    def build(folder):
+        file = write_sites(folder)
+        code, stdout, stderr = shell(
+            "run", file, "--out", folder / "run", "--no-figure", "--compare", "isolated"
+        )
+        assert code == 0, stderr
+        return stdout + stderr
+
+    folder, output = once(build)
+    return folder / "run", output
 
 
 def bits(out):

@@ -32,14 +32,18 @@ rounds hides sleeps that end late. A delay that counts twice, or in another stag
 
 
 @pytest.fixture(scope="module")
-def measured(commands, tmp_path_factory):
+def measured(commands, once):
     """Measure one case with a slow transport, without a delay, and with one slow device."""
-    folder = tmp_path_factory.mktemp("bench")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(FILE, str(folder / "stage"))
-        process = commands.python(PROGRAM, folder, folder / "stage")
-    stdout, stderr = process.communicate(timeout=RUN_WALL_S)
-    assert process.returncode == 0, stderr
+
+    def build(folder):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv(FILE, str(folder / "stage"))
+            process = commands.python(PROGRAM, folder, folder / "stage")
+        stdout, stderr = process.communicate(timeout=RUN_WALL_S)
+        assert process.returncode == 0, stderr
+        return stdout
+
+    folder, stdout = once(build)
     assert [p.name for p in folder.iterdir()] == ["stage"]  # the folders of the runs are removed
     return dict(zip(("send", "none", "train"), map(json.loads, stdout.splitlines()), strict=True))
 

@@ -20,13 +20,17 @@ TINY = ("--devices", "3", "--params", "100k", "--transport", "memory", "--radio"
 
 
 @pytest.fixture(scope="module")
-def measured(tmp_path_factory):
+def measured(once):
     """Measure one case, in a new Python: its first start must be a cold one."""
-    out = tmp_path_factory.mktemp("bench") / "bench"
-    bench = new_python("bench", "latency", *TINY, "--repeats", "1", "--json", "--out", out)
-    stdout, stderr = bench.communicate(timeout=RUN_WALL_S)
-    assert bench.returncode == 0, stderr
-    return out, stdout, stderr
+
+    def build(folder):
+        bench = new_python("bench", "latency", *TINY, "--repeats", "1", "--json", "--out", folder / "bench")
+        stdout, stderr = bench.communicate(timeout=RUN_WALL_S)
+        assert bench.returncode == 0, stderr
+        return stdout, stderr
+
+    folder, (stdout, stderr) = once(build)
+    return folder / "bench", stdout, stderr
 
 
 def test_benchmark_files(measured):

@@ -72,14 +72,19 @@ def run_ids(out):
 
 
 @pytest.fixture(scope="module")
-def swept(shell, tmp_path_factory):
+def swept(shell, once):
     """Sweep the small experiment, one run at a time."""
-    folder = tmp_path_factory.mktemp("swept")
-    (folder / "small.toml").write_text(SMALL)
-    code, stdout, stderr = shell(
-        "sweep", folder / "small.toml", *AXES, "--out", folder / "sweep", "--set", "rounds=2", "--json"
-    )
-    assert code == 0, stderr
+
+    def build(folder):
+        file = folder / "small.toml"
+        file.write_text(SMALL)
+        code, stdout, stderr = shell(
+            "sweep", file, *AXES, "--out", folder / "sweep", "--set", "rounds=2", "--json"
+        )
+        assert code == 0, stderr
+        return stdout, stderr
+
+    folder, (stdout, stderr) = once(build)
     return folder / "small.toml", folder / "sweep", stdout, stderr
 
 
@@ -180,7 +185,8 @@ def test_parallel_jobs_change_no_result(shell, swept, tmp_path):
 
 
 def test_extended_axes_run_new_points_only(shell, swept, tmp_path):
-    file, out, *_ = swept
+    file = swept[0]
+    out = shutil.copytree(swept[1], tmp_path / "sweep")
     before = run_ids(out)
     sets = ("--set", "rounds=2", "--out", out)
     refused = {

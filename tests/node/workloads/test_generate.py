@@ -84,12 +84,16 @@ def test_sample_of_text():
 
 
 @pytest.fixture(scope="module")
-def trained(shell, tmp_path_factory):
+def trained(shell, once):
     """Return the folder of a run that solves problems, and what the run printed."""
-    folder = tmp_path_factory.mktemp("trained")
-    (folder / "sums.toml").write_text(SUMS)
-    code, stdout, stderr = shell("run", folder / "sums.toml", "--no-figure", "--out", folder / "run")
-    assert code == 0, stderr
+
+    def build(folder):
+        (folder / "sums.toml").write_text(SUMS)
+        code, stdout, stderr = shell("run", folder / "sums.toml", "--no-figure", "--out", folder / "run")
+        assert code == 0, stderr
+        return stdout
+
+    folder, stdout = once(build)
     return folder / "run", stdout
 
 
