@@ -5,6 +5,7 @@ Stored runs contain them: in the pickles and hashes of objects, and in the impor
 
 import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from importlib import import_module
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
@@ -83,12 +84,16 @@ class _FormerNames(MetaPathFinder, Loader):
         if not fullname.startswith(self._prefix):
             return None
         current = current_module(fullname)
-        if current == fullname or not find_spec(current):
+        if current == fullname or not (spec := find_spec(current)):
             return None
-        return ModuleSpec(fullname, self)
+        return ModuleSpec(fullname, self, is_package=spec.submodule_search_locations is not None)
 
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(current_module(module.__name__))
+        current = import_module(current_module(module.__name__))
+        vars(module)["__getattr__"] = partial(getattr, current)  # another thread may already have this object
+        # A package keeps its former name, since its modules may have moved to different places.
+        if "__path__" not in vars(module):
+            sys.modules[module.__name__] = current
 
 
 def _replace_prefix(name: str, replacements: Mapping[str, str]) -> str:

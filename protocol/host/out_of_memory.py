@@ -33,6 +33,8 @@ CAUSES = {
     "node.workloads.data.image_reader": _IMAGES,
     "node.workloads.data": _DATA,
     "node.workloads.tables": _DATA,
+    "node.learning.source": _DATA,
+    "node.host.array_cache": _DATA,
     "node.learning.model.flat_model": _MODEL,
     "node.workloads.models.build": _MODEL,
     "node.workloads.pretrained.build": _MODEL,

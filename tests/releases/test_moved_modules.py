@@ -1,5 +1,6 @@
 """Stored objects and components still load, and objects keep their hash, although modules have moved."""
 
+import sys
 from importlib import import_module
 from importlib.util import find_spec
 
@@ -41,7 +42,6 @@ def test_hash_of_the_language_models_is_that_of_the_release():
 @pytest.mark.parametrize(
     "former",
     [
-        "node.learning.language",
         "node.learning.language.deepseek",
         "node.learning.data.source",
         "node.learning.model.vit",
@@ -53,6 +53,27 @@ def test_former_import_gives_the_current_module(former):
     module = import_module(former)
     assert module is import_module(current_module(former))
     assert module.__name__ == module.__spec__.name == current_module(former)
+
+
+def test_former_package_has_modules_that_moved_elsewhere():
+    scope = {}
+    exec("from node.learning.data import datasets, source", scope)  # noqa: S102
+    assert scope["datasets"].__name__ == "node.workloads.data.datasets"
+    assert scope["source"].__name__ == "node.learning.source"
+
+
+def test_module_that_a_second_thread_gets_during_the_import_has_all_names(monkeypatch):
+    former = "node.learning.language.rewards"
+    seen = []
+
+    def import_current(name):
+        seen.append(sys.modules.get(former))
+        return import_module(name)
+
+    monkeypatch.delitem(sys.modules, former, raising=False)
+    monkeypatch.setattr("protocol.components.moved_modules.import_module", import_current)
+    import_module(former)
+    assert seen[-1].last_number is language.last_number
 
 
 def test_module_that_never_existed_is_missing_under_the_imported_name():

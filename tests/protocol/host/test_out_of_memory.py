@@ -51,6 +51,7 @@ def on_gpu():
         ),
         ("node.learning.training", lambda: torch.empty(HUGE // 4), r"a batch \(1,073,741,824.00 GiB .*_size"),
         ("node.learning.training", on_gpu, r"GPU memory for a batch \(20.00 MiB"),
+        ("node.learning.source", on_gpu, "GPU memory for the data"),
         ("node.workloads.models.build", lambda: torch.empty(HUGE, HUGE), "the model; use a smaller"),
         ("coordinator.network.traces.text.table", lambda: bytes(HUGE), "the trace; .* fewer rows"),
         ("coordinator.network.graphs", lambda: np.empty((HUGE, HUGE)), "the graph; use fewer devices"),
