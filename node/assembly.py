@@ -357,9 +357,8 @@ def _run_rounds(participant: Participant, agent: Agent, learner: _Learner) -> _E
         agent.run()
     except Leave as reason:
         return _break_off(participant, agent.records.rounds_done, reason)
-    finally:
-        if shared:
-            shared.warn_of_changes()
+    if shared:
+        shared.warn_of_changes()
     has_ended_alone = participant.averager.alone_after(agent.records.rounds_done) is not None
     if learner.personal and learner.model.is_finite and not has_ended_alone:
         return _Ending(verdict=_give_verdict(participant, learner.personal))
