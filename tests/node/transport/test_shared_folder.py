@@ -15,6 +15,7 @@ from node.transport.zmq import ZmqTransport
 from protocol.errors import BadInput
 from protocol.wire.messages.from_coordinator import Neighbour
 
+pytestmark = pytest.mark.optional
 PATIENCE_S = 30.0
 EMPTY = np.empty(0, dtype=np.uint8)
 
