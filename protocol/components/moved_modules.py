@@ -54,6 +54,12 @@ MOVED = {
     "protocol.topology.own": "protocol.topology.custom",
 }
 """First name of a module or package -> its current name. The longest match counts."""
+MOVED_FUNCTIONS = {
+    "node.learning.model.flat_model.build": "node.workloads.models.build",
+    "node.learning.model.model_file.average_": "node.workloads.models.loading",
+    "node.learning.model.model_file.load_model_": "node.workloads.models.loading",
+}
+"""Function that has left a module which still exists -> its current module."""
 _FORMER = {current: former for former, current in MOVED.items()}
 
 
@@ -70,6 +76,17 @@ def former_module(name: str) -> str:
 def keep_former_imports(package: str) -> None:
     """Let import statements find the modules that have left a package under their former names."""
     sys.meta_path.insert(0, _FormerNames(package))
+
+
+def keep_former_functions(module: str) -> None:
+    """Let a module still offer the functions that have left it, which it imports only on request."""
+
+    def find(name: str) -> object:
+        if current := MOVED_FUNCTIONS.get(f"{module}.{name}"):
+            return getattr(import_module(current), name)
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+    vars(sys.modules[module])["__getattr__"] = find
 
 
 class _FormerNames(MetaPathFinder, Loader):

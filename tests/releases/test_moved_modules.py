@@ -10,7 +10,7 @@ import hearsay
 from hearsay import language
 from hearsay.objects.identity import identity
 from hearsay.planning.plan import Plan
-from protocol.components.moved_modules import MOVED, current_module, former_module
+from protocol.components.moved_modules import MOVED, MOVED_FUNCTIONS, current_module, former_module
 from protocol.components.objects import load_object, read_header
 from tests.support import ROOT
 
@@ -53,6 +53,13 @@ def test_former_import_gives_the_current_module(former):
     module = import_module(former)
     assert module is import_module(current_module(former))
     assert module.__name__ == module.__spec__.name == current_module(former)
+
+
+@pytest.mark.parametrize("former", MOVED_FUNCTIONS)
+def test_former_module_still_offers_its_function(former):
+    module, _, name = former.rpartition(".")
+    assert getattr(import_module(module), name).__module__ == MOVED_FUNCTIONS[former]
+    assert not hasattr(import_module(module), "nothing")
 
 
 def test_former_package_has_modules_that_moved_elsewhere():
