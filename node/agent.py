@@ -22,7 +22,7 @@ class Agent:
     final_model: FinalModel
     records: RoundRecords
     exchanging: Callable[[], AbstractContextManager[None]]
-    """Returns the context of an exchange, in which a worker need not swap the device's global state."""
+    """Returns the context of an exchange. If devices share a process, it saves swapping their globals."""
 
     def run(self) -> None:
         """Run all rounds that are left. Raises Leave when the coordinator ends the run."""
@@ -34,7 +34,10 @@ class Agent:
         self.final_model.begin(first_round)
 
         for round_ in range(first_round, self.experiment.rounds):
-            if averager.planner.leave_reason or (work := averager.begin_round(round_)) is None:
+            if averager.planner.leave_reason:
+                break
+            work = averager.begin_round(round_)
+            if work is None:  # the budgets do not cover another exchange
                 break
             learned = self.training.train(round_, work)
             with self.exchanging():
@@ -42,9 +45,9 @@ class Agent:
                     outcome = end_round_overlapped(averager, self.training.trainer, round_, learned)
                 else:
                     outcome = averager.end_round(round_, learned)  # send, receive, mix and correct
-                self.training.measure_slowdown(round_)
+                self.training.measure_drift(round_)
                 averager.watch.lap("mix")
-            self.final_model.end_round(round_)
+            self.final_model.end_round(round_)  # validates, and may stop early
             self.records.record(round_, learned, outcome)
 
         with self.records.ending():

@@ -59,7 +59,7 @@ class LocalTraining:
         radio.compute(trained, planner.cpu_hz(round_))
         return LocalUpdate(trained, calibration.calibration if calibration else None, finite)
 
-    def measure_slowdown(self, round_: int) -> None:
+    def measure_drift(self, round_: int) -> None:
         """After the exchange, measure how far the round has moved x, if the fitted step rule needs that."""
         if self.slowdown:
             self.slowdown.end_round(round_)

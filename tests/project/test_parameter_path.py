@@ -29,13 +29,17 @@ def holds(value, num_bytes):
     return isinstance(value, (list, tuple, set)) and any(holds(one, num_bytes) for one in value)
 
 
+def read_guide():
+    contributing = (ROOT / "CONTRIBUTING.md").read_text()
+    return contributing.split("\n## The path of a parameter vector")[1].split("\n## ")[0]
+
+
 def steps_of(*titles):
     """Return file and function of each row in some tables of the reading guide."""
-    guide = (ROOT / "CONTRIBUTING.md").read_text()
     steps = []
     for title in titles:
-        text = re.split(r"\n\*\*|\n## ", guide.split(f"\n**{title}.**")[1])[0]
-        rows = re.findall(r"^\| `([\w/]+\.py)` \| `([\w.]+)` \|", text, re.MULTILINE)
+        text = read_guide().split(f"\n**{title}.**")[1].split("\n**")[0]
+        rows = re.findall(r"^\| `([\w/]+\.py)` \| [· ]*`([\w.]+)` \|", text, re.MULTILINE)
         assert rows, title
         steps += rows
     return steps
@@ -97,7 +101,9 @@ def test_guide_follows_the_calls_of_an_exchange(exchange):
 
 def test_guide_names_every_file_that_handles_the_parameters(exchange):
     assert "node/aggregation/mixing.py" in exchange.files
-    assert exchange.files <= {file for file, _ in steps_of("Sending", "Receiving", "Mixing")}
+    named = set(re.findall(r"`([\w/]+\.py)`", read_guide()))
+    assert exchange.files <= named
+    assert [file for file in named if not (ROOT / file).is_file()] == []
 
 
 def test_guide_follows_the_calls_from_the_loop_to_the_exchange(monkeypatch):
