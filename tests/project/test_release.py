@@ -109,3 +109,5 @@ def test_ci_fails_all_other_skips(tmp_path):
     done = run(tmp_path, *command, **{VARIABLE: "marked"})
     refused = re.findall(r"^(?:FAILED|ERROR) (?:\S+::)?(\S+)", done.stdout, re.MULTILINE)
     assert (done.returncode, sorted(refused)) == (1, ["test_by_a_mark", "test_file.py", "test_in_its_body"])
+    done = run(tmp_path, *command, "test_marked.py", **{VARIABLE: "none"})
+    assert f" {len(MARKERS)} failed in " in done.stdout

@@ -9,7 +9,7 @@ from collections.abc import Generator
 import pytest
 
 VARIABLE = "HEARSAY_TEST_SKIPS"
-"""With the value `marked`, only tests with one of the markers below may be skipped."""
+"""Which tests may be skipped: `marked`, those with one of the markers below, or `none`. Without it, all."""
 MARKERS = ("release", "optional", "gpu", "docker")
 """tests/tools/release.sh selects these."""
 
@@ -17,7 +17,7 @@ MARKERS = ("release", "optional", "gpu", "docker")
 @pytest.hookimpl(wrapper=True, tryfirst=True)  # outermost, to see which skips are expected failures
 def pytest_runtest_makereport(item: pytest.Item) -> Generator:
     report = yield
-    if not any(map(item.get_closest_marker, MARKERS)):
+    if os.environ.get(VARIABLE) == "none" or not any(map(item.get_closest_marker, MARKERS)):
         refuse_skip_(report)
     return report
 
@@ -31,7 +31,7 @@ def pytest_make_collect_report() -> Generator:
 
 
 def refuse_skip_(report: pytest.TestReport | pytest.CollectReport) -> None:
-    if report.skipped and not hasattr(report, "wasxfail") and os.environ.get(VARIABLE) == "marked":
+    if report.skipped and not hasattr(report, "wasxfail") and os.environ.get(VARIABLE):
         *_, reason = report.longrepr
         report.outcome = "failed"
         report.longrepr = (
