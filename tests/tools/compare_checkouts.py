@@ -115,6 +115,20 @@ EXPERIMENTS: dict[str, dict[str, object]] = {
     | {"aggregation.kind": "ring", "aggregation.epoch_rounds": 2, "codec.kind": "int8"},
     "buckets, server": BUCKETS | {"method": "scaffold"},
     "buckets, SparseLoCo": BUCKETS | {"method": "sparseloco", "graph.kind": "complete"},
+    "overlap, final average": {
+        "radio.kind": "ideal",
+        "aggregation.overlap_steps": 2,
+        "aggregation.final_average": True,
+    },
+    "early stopping": {
+        "radio.kind": "ideal",
+        "rounds": 12,
+        "training.learning_rate": 1.0,
+        "validation.fraction": 0.2,
+        "validation.patience_rounds": 1,
+    },
+    "privacy": {"devices": 3, "privacy.noise_multiplier": 1.0},
+    "mean model": {"training.evaluate": "mean", "training.evaluate_every": 2},
     "script": SCRIPT,
     "without a coordinator": PEERS,
 }
@@ -122,6 +136,7 @@ EXPERIMENTS: dict[str, dict[str, object]] = {
 TEXTS = {"reason", "why_early"}
 WALL = ("run_id", "run_dir", "wall_s", "startup_wall_s", "round_wall_s_p50", "round_wall_s_p95", "pids")
 OF_THE_HOST = {*WALL, *TEXTS, "addresses", "stages_wall_s", "evaluation_wall_s", "deadlines_missed"}
+OF_THE_HOST |= {"train_wall_s", "wait_wall_s"}  # of the summary of sites
 RENAMED_FIELDS = {"pilot": "calibration", "heard": "links", "spent": "cost", "scheme": "of"}
 RENAMED_FIELDS |= {"radio": "of", "aggregation": "of"}  # of `started` and of `scheduled`
 KNOWS_NEW_KEYS = "protocol/experiment/**/explain.py"
