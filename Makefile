@@ -1,7 +1,7 @@
 # make demo       install, then run the quickstart: eight devices learn together over a radio
 # make test       the tests of test-quick, and one real run of each use in the README
 # make test-quick  the tests that are not recorded as slow, and all in files that differ from SINCE=HEAD
-# make test-slow  the tests that make test omits, except the long ones
+# make test-slow  the tests that make test omits, except those of test-long and test-release
 # make test-durations  the tests of test and test-slow, and records the slow ones; FILES=tests/node for only those
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
 # make test-rest  test-slow and test-long in one call, which collects and imports only once

@@ -57,7 +57,8 @@ def release(tmp_path):
             (folder / name).write_text(f"#!/bin/sh\n{code}\n")
             (folder / name).chmod(0o755)
         done = run(tmp_path, script, *parts, PATH=f"{folder}:{os.environ['PATH']}")
-        results = dict(re.findall(r"^(\w+) +(\w+) +\d+ s$", done.stdout, re.MULTILINE))
+        lines = re.findall(r"^(\w+) +(\w+) +\d+ s(.*)$", done.stdout, re.MULTILINE)
+        results = {part: result + remark for part, result, remark in lines}
         return done.returncode, results, done.stdout.partition("== skipped\n")[2].splitlines()
 
     return release
@@ -94,8 +95,10 @@ def test_unknown_part_is_refused(release):
 @pytest.mark.processes
 def test_all_that_ci_may_skip_is_selected_and_listed(release, tmp_path):
     write_tests(tmp_path, [*MARKERS, "long"])
-    code, _, skipped = release(python=f'exec "{sys.executable}" "$@" --numprocesses 0')
+    code, results, skipped = release(python=f'exec "{sys.executable}" "$@" --numprocesses 0')
     assert (code, sorted(skipped)) == (0, [f"1 of the tests: no {name}" for name in sorted(MARKERS)])
+    assert results["tests"] == f"passed, but skipped {len(MARKERS)} of its tests"
+    assert results["chaos"] == "passed"
 
 
 @pytest.mark.processes

@@ -78,6 +78,10 @@ skipped_tests() {
              END { for (reason in sum) printf "%d of the tests: %s\n", sum[reason], reason }' | sort -rn
 }
 
+count_skipped() {
+    skipped_tests | awk '{ sum += $1 } END { print sum + 0 }'
+}
+
 for part; do
     if ! declare -F "part_$part" >/dev/null; then
         printf '%s: no such part; the parts are\n%s\n' "$part" "$parts" >&2
@@ -94,12 +98,16 @@ for part in $(cut -d ' ' -f 1 <<<"$parts"); do
     fi
     printf '\n== %s: %s (%s)\n' "$part" "$(sed -n "s/^$part  *//p" <<<"$parts")" "$(date +%T)"
     began_wall_s=$SECONDS
+    skipped_before=$(count_skipped)
     result=passed
     if ! "part_$part"; then
         result=FAILED
         code=1
     fi
-    results+=("$(printf '%-9s %-7s %5d s' "$part" "$result" $((SECONDS - began_wall_s)))")
+    line=$(printf '%-9s %-7s %5d s' "$part" "$result" $((SECONDS - began_wall_s)))
+    skipped=$(($(count_skipped) - skipped_before))
+    [ $skipped = 0 ] || line+=", but skipped $skipped of its tests"
+    results+=("$line")
 done
 
 printf '\n== results\n'
