@@ -457,7 +457,8 @@ def test_folders_of_earlier_releases(browser, serve):
         ids = runs.evaluate_all("options => options.map(one => one.value)")
         assert {"format1/run", "format1/tree", "format2/interrupted", "format2/frozen/run"} < set(ids)
         for id_ in ids:
-            summary = json.loads((stored / id_ / "summary.json").read_text())
+            folder = next(stored.glob(f"{id_}.*.partial"), stored / id_)  # an unfinished point of a sweep
+            summary = json.loads((folder / "summary.json").read_text())
             page.locator("#run").select_option(id_)
             page.locator(f"#totals [title='wall_s = {summary['wall_s']}']").wait_for()
             assert shown(page, "#status") == summary["how"]

@@ -1,6 +1,7 @@
 """The numbers that the page gets, against stored summaries and against sums by hand."""
 
 import json
+import re
 import shutil
 import tracemalloc
 from math import inf, nan
@@ -32,9 +33,14 @@ def test_earlier_releases_have_the_numbers_of_their_summaries(tmp_path):
     runs = json.loads(embedded(copy))["runs"]
     assert files == {path: path.stat().st_mtime_ns for path in [copy, *copy.rglob("*")]}
     logs = [log for log in STORED.rglob("events.jsonl") if "disclosures" not in log.parts]  # only of runs
-    assert runs.keys() == {str(log.parent.relative_to(STORED)) for log in logs}
+    # An unfinished point of a sweep is shown under its final name.
+    folders = {
+        re.sub(r"\.\w+\.partial$", "", str(log.parent.relative_to(STORED))): log.parent for log in logs
+    }
+    assert runs.keys() == folders.keys()
     for id_, run in runs.items():
-        stored, loss = json.loads((STORED / id_ / "summary.json").read_text()), run["curves"]["loss"]
+        stored = json.loads((folders[id_] / "summary.json").read_text())
+        loss = run["curves"]["loss"]
         assert {key: run["summary"][key] for key in EQUAL} == {key: stored[key] for key in EQUAL}
         assert (run["status"], run["valid"]) == (stored["how"], stored["valid"])
         assert [device["joules"]["total"] for device in run["devices"]] == stored["joules_per_device"]
