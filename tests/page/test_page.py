@@ -462,10 +462,12 @@ def test_folders_of_earlier_releases(browser, serve):
             page.locator("#run").select_option(id_)
             page.locator(f"#totals [title='wall_s = {summary['wall_s']}']").wait_for()
             assert shown(page, "#status") == summary["how"]
+            assert page.locator("#map [data-device]").count() == summary["devices"]
+            if id_ == "format7/sites/run":  # private sites report neither losses nor scores
+                continue
             name = summary.get("score", {"name": "accuracy"})["name"]  # format 1 has only accuracies
             score = value(shown(page, "#learning .verdict", name).split()[-1])
             assert score == near(summary.get("score_mean", summary["accuracy_mean"]))
-            assert page.locator("#map [data-device]").count() == summary["devices"]
             assert plotted(page, "loss")
 
 

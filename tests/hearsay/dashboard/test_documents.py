@@ -40,14 +40,18 @@ def test_earlier_releases_have_the_numbers_of_their_summaries(tmp_path):
     assert runs.keys() == folders.keys()
     for id_, run in runs.items():
         stored = json.loads((folders[id_] / "summary.json").read_text())
-        loss = run["curves"]["loss"]
         assert {key: run["summary"][key] for key in EQUAL} == {key: stored[key] for key in EQUAL}
         assert (run["status"], run["valid"]) == (stored["how"], stored["valid"])
-        assert [device["joules"]["total"] for device in run["devices"]] == stored["joules_per_device"]
         settings = {row["name"]: row["value"] for row in run["settings"]}
         assert settings["devices"] == str(len(run["devices"]))
         assert not any(value.startswith("/") for value in settings.values())
         assert sum(run["links"]["packets"]) == stored["packets_sent"]
+        assert ("loss" in run["curves"]) == (id_ != "format7/sites/run")  # private sites report no losses
+        if stored["clock"] == "wall":  # it has no simulated costs
+            assert [device["joules"] for device in run["devices"]] == [None] * stored["devices"]
+            continue
+        assert [device["joules"]["total"] for device in run["devices"]] == stored["joules_per_device"]
+        loss = run["curves"]["loss"]
         last = {"bytes_sent": loss["bytes"][-1], "joules": loss["joules"][-1], "air_s": loss["air_s"][-1]}
         assert last == pytest.approx({key: stored[key] for key in last}, rel=1e-5)  # six digits are sent
 
