@@ -172,7 +172,9 @@ def pids(run):
 @pytest.mark.timeout(2 * CLUSTER_WALL_S)
 def test_dead_node(cluster, run_on_ray):
     """A killed device returns, and so do those of a dead node, on the other nodes."""
-    run = run_on_ray()
+    # Any device may be on that node. If it were the only slow one, the others would finish without it.
+    slow = f'{{kind="slow",devices={list(range(DEVICES))},round=0,rounds={ROUNDS},wall_s=0.1}}'
+    run = run_on_ray(f'fault=[{slow},{{kind="kill",devices=[1],round=20}}]')
     wait_until(lambda: run.events("returned"), run.process, CLUSTER_WALL_S)
     cluster.remove_node(next(iter(cluster.worker_nodes)), allow_graceful=False)
     wait_until(lambda: run.events("ended"), run.process, CLUSTER_WALL_S)
