@@ -20,7 +20,7 @@ class FinalModel:
 
     averager: Averager
     exchanging: Callable[[], AbstractContextManager[None]]
-    """See `Agent.exchanging`."""
+    """Returns the context in which the device exchanges messages with others, as in `Agent`."""
     head_start: HeadStart | None = None
     best_round: BestRound | None = None
     final_average: FinalAverage | None = None
@@ -31,7 +31,7 @@ class FinalModel:
             self.best_round.begin(rounds_done)
 
     def end_round(self, round_: int) -> None:
-        """Validate the model if that is due, and choose the final one if this round is the last."""
+        """Validate the model every `validation.every_rounds`; after the last round, set the final model."""
         planner = self.averager.planner
         stop_reason = self._validate(round_)
         if stop_reason or planner.is_last(round_):
@@ -40,7 +40,10 @@ class FinalModel:
             planner.leave_reason = stop_reason
 
     def _validate(self, round_: int) -> str:
-        """Compare the model with the best one so far if that is due; return any reason for all to stop."""
+        """Compare the model with the best one so far on the validation set, if this round has a validation.
+
+        Returns why all devices stop early, or an empty string if they continue.
+        """
         if self.best_round and (change := self.best_round.validate(round_ + 1)) is not None:
             with self.exchanging():
                 return self.best_round.agree(round_ + 1, change)

@@ -60,6 +60,6 @@ class LocalTraining:
         return LocalUpdate(trained, calibration.calibration if calibration else None, finite)
 
     def measure_drift(self, round_: int) -> None:
-        """After the exchange, measure how far the round has moved x, if the fitted step rule needs that."""
+        """Measure how far the round has moved the parameters, for `training.step_rule = "fitted"`."""
         if self.slowdown:
             self.slowdown.end_round(round_)

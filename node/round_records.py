@@ -46,7 +46,7 @@ class RoundRecords:
         self.reporter.send(report, metrics)
 
     def report_scores(self) -> None:
-        """Evaluate the model as it is, and report that as a round without steps or exchange."""
+        """In a run that only evaluates, report the model's test scores as a round without training."""
         metrics = self._evaluate(0)
         unchanged = LocalUpdate(None, None, finite=True)
         self.reporter.send(self.reporter.prepare(0, unchanged, Outcome(), (), is_last=True), metrics)

@@ -90,7 +90,7 @@ def keep_former_functions(module: str) -> None:
 
 
 class _FormerNames(MetaPathFinder, Loader):
-    """Imports a former name as an alias of the current module, so that no class exists twice."""
+    """An import hook that resolves a module's former name to the moved module, without loading it twice."""
 
     def __init__(self, package: str) -> None:
         self._prefix = f"{package}."

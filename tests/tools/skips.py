@@ -1,6 +1,6 @@
 """A pytest plugin with which `.ci/run` fails a skipped test that `make test-release` would not select.
 
-Otherwise such a test would run nowhere, and nobody would learn that it has decayed.
+Otherwise no command would run such a test, and its failures would go unnoticed.
 """
 
 import os

@@ -54,7 +54,7 @@ class Vector(SelfInitialising):
         self.value = nn.Parameter(torch.empty(num_values))
 
     def initialise_(self, generator: torch.Generator) -> None:
-        """Start from zero."""
+        """Set all parameters of the vector to zero."""
         nn.init.zeros_(self.value)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
