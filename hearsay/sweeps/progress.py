@@ -14,7 +14,7 @@ from rich.text import Text
 from coordinator.results.log.events import Event
 from coordinator.results.summary.data_lines import data_lines
 from coordinator.results.summary.table_parts import number_text
-from hearsay.sweeps.points.runner import Point, Result
+from hearsay.sweeps.points.point import Point, Result
 from hearsay.terminal.console import nonblocking_console
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import note

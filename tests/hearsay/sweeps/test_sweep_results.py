@@ -16,8 +16,8 @@ from hearsay.sweeps.analysis.quantities import axis_label, quantities
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.folder import PICTURE
 from hearsay.sweeps.points.grid import lay_out_grid
+from hearsay.sweeps.points.point import Point, Result
 from hearsay.sweeps.points.record import SweepRecord, make_record
-from hearsay.sweeps.points.runner import Point, Result
 from hearsay.sweeps.progress import SweepView
 from hearsay.sweeps.sweep import SweepResult
 from hearsay.sweeps.table import print_results, results_table

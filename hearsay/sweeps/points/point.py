@@ -1,0 +1,60 @@
+"""A point, which is one run of a study, its result, and the display of its progress."""
+
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from pathlib import Path
+from time import time_ns
+from typing import Protocol
+
+from coordinator.control.recorder import View
+from coordinator.launch.scripts.user_script import UserScript
+from coordinator.results.summary.summary import Summary
+from hearsay.sweeps.points.inputs import find_inputs
+from protocol.experiment.experiment import Experiment
+
+
+@dataclass(frozen=True)
+class Point:
+    """One experiment of a list."""
+
+    title: str
+    experiment: Experiment
+    folder: Path
+    """Folder of the finished run; it never contains a part of a run."""
+    script: UserScript | None = None
+    """None for built-in devices."""
+    planned_ns: int = field(default_factory=time_ns, compare=False)
+
+    def inputs(self) -> dict[str, Path]:
+        """Return the files and folders that it may read, besides data and those that a run copies."""
+        return find_inputs(self.experiment, self.script, self.folder)
+
+    def needs(self, others: Iterable["Point"]) -> bool:
+        """Say whether its initial model or its teacher is the result of one of the other points."""
+        places = [
+            Path(one) for one in (self.experiment.model.start_from, self.experiment.task.teacher) if one
+        ]
+        return bool(places) and any(
+            one.is_relative_to(other.folder.resolve()) for other in others for one in places
+        )
+
+
+@dataclass(frozen=True)
+class Result:
+    """Result of a point: a summary, or the reason for its failure."""
+
+    summary: Summary | None
+    failure: str = ""
+    before: bool = False
+    """Whether an earlier call finished the point."""
+
+
+class Watcher(Protocol):
+    """Displays the progress of a list of runs; `watch` is called in the thread of the run."""
+
+    def watch(self, point: Point) -> AbstractContextManager[View]:
+        """Create the view of a run that starts."""
+
+    def tick(self) -> None:
+        """Draw if it is time to."""
