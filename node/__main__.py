@@ -64,6 +64,12 @@ def create_parser() -> argparse.ArgumentParser:
         "--measure", metavar="FILE", type=Path, help="as --check, and print the sizes of model and data"
     )
     what.add_argument(
+        "--measure-for-workers",
+        metavar="FILE",
+        type=Path,
+        help="print the sizes of --measure, and any state that the devices of a worker would share",
+    )
+    what.add_argument(
         "--advise", metavar="FILE", type=Path, help="print which encoder suits the table of FILE"
     )
     what.add_argument(
@@ -148,6 +154,7 @@ def _run(args: argparse.Namespace) -> int:
         args.describe,
         args.check,
         args.measure,
+        args.measure_for_workers,
         args.fingerprints,
         args.schema,
         args.describe_present,
@@ -162,6 +169,7 @@ def _run(args: argparse.Namespace) -> int:
             (args.draft_dictionary, describe.draft_dictionary),
             (args.check, describe.check),
             (args.measure, describe.measure),
+            (args.measure_for_workers, describe.measure_for_workers),
             (args.fingerprints, describe.fingerprints),
             (args.schema, describe.schema_of_sites),
         )

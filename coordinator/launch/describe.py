@@ -32,7 +32,7 @@ from protocol.host.progress import on_progress
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.host.threads import start_thread
 from protocol.radio.packet_errors import PacketErrorTable
-from protocol.wire.node_calls import Description, Sizes, Survey
+from protocol.wire.node_calls import Description, Sizes, Survey, WorkerTrial
 
 NODE = "node"
 """The module that answers."""
@@ -82,10 +82,19 @@ def check(experiment: Experiment) -> bool:
 
 def measure(experiment: Experiment, interrupt: Interrupt | None = None) -> tuple[bool, Sizes | None]:
     """Return the result of `check`, and the sizes of model and data if they are known."""
+    return _read(tuple[bool, Sizes | None], "--measure", experiment, _measuring_wall_s(experiment), interrupt)
+
+
+def measure_for_workers(experiment: Experiment, interrupt: Interrupt | None = None) -> WorkerTrial:
+    """Return the sizes of `measure`, and any state that the devices of a worker would share."""
+    return _read(WorkerTrial, "--measure-for-workers", experiment, _measuring_wall_s(experiment), interrupt)
+
+
+def _measuring_wall_s(experiment: Experiment) -> float:
     wall_s = max(_reading_wall_s(experiment), experiment.runtime.join_wall_s)
-    if not device_parts(experiment):  # it cannot hang, and devices find the parsed data in the cache
-        wall_s = max(wall_s, FETCH_WALL_S)
-    return _read(tuple[bool, Sizes | None], "--measure", experiment, wall_s, interrupt)
+    if device_parts(experiment):
+        return wall_s
+    return max(wall_s, FETCH_WALL_S)  # it cannot hang, and devices find the parsed data in the cache
 
 
 def fingerprints(experiment: Experiment) -> tuple[str, ...]:
@@ -178,7 +187,7 @@ def _ask(question: str, experiment: Experiment, wall_s: float, interrupt: Interr
 
 def answer_question(node: str, question: str, file: str, answer: str, messages: Connection) -> None:
     """Turn this new process into `python -m node QUESTION FILE`, with its output in the file `answer`."""
-    if question in ("--measure", "--placement-survey"):
+    if question in ("--measure", "--measure-for-workers", "--placement-survey"):
         # Ctrl-C kills the process anyway, and Python would first print a traceback.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT, signal.SIGTERM, signal.SIGHUP})

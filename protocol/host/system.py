@@ -31,7 +31,10 @@ PROC = Path("/proc")
 _IS_LINUX = sys.platform == "linux"
 _OPEN_MAX = 10_240
 """Open files that macOS grants a process whose hard limit is infinite."""
+_MAX_HEAP_BLOCK_BYTES = 2**25
 # Numbers of Linux's interface.
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_THRESHOLD = -3
 _SYS_PIDFD_OPEN = 434
 _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
 _F_ADD_SEALS, _F_GET_SEALS = 1033, 1034
@@ -95,11 +98,20 @@ def network_namespace() -> str:
 
     Processes with the same identifier share one loopback interface.
     """
+    return _namespace("net") or socket.gethostname()
+
+
+def process_namespace() -> str:
+    """Return an identifier that processes share if they see the same process ids; empty if it is unknown."""
+    return _namespace("pid")
+
+
+def _namespace(kind: str) -> str:
     try:
         boot = (PROC / "sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
-        return f"{boot}/{(PROC / 'self/ns/net').stat().st_ino}"
+        return f"{boot}/{(PROC / 'self/ns' / kind).stat().st_ino}"
     except OSError:
-        return socket.gethostname()
+        return ""
 
 
 def raise_descriptor_limit() -> int:
@@ -304,6 +316,16 @@ def return_free_memory() -> None:
         trim(0)
 
 
+def keep_free_memory() -> None:
+    """Let glibc keep up to 64 MB of freed memory, so that a step does not fault its pages in again.
+
+    These are the limits that glibc reaches by itself once it has freed a block of 32 MB.
+    """
+    with suppress(OSError):
+        _call_linux("mallopt", _M_MMAP_THRESHOLD, _MAX_HEAP_BLOCK_BYTES)
+        _call_linux("mallopt", _M_TRIM_THRESHOLD, 2 * _MAX_HEAP_BLOCK_BYTES)
+
+
 def _call_linux(name: str, *arguments: object) -> int:
     """Call a function of the C library that this process runs with; raises OSError."""
     function = getattr(ctypes.CDLL(None, use_errno=True), name, None) if _IS_LINUX else None
@@ -329,18 +351,19 @@ def _proc_field(file: str, name: str) -> str:
 
 
 def _close_at_end(pid: int, descriptor: int) -> None:
-    while _is_running(pid):
+    while is_running(pid):
         sleep(LOOK_WALL_S)
     os.close(descriptor)
 
 
-def _is_running(pid: int) -> bool:
+def is_running(pid: int) -> bool:
+    """Say whether a process exists, and has not ended."""
     with suppress(psutil.Error, OSError):
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     try:  # without /proc, psutil finds no process on Linux
         os.kill(pid, 0)
-    except OSError:
-        return False
+    except OSError as error:
+        return isinstance(error, PermissionError)  # it is another user's
     return True
 
 

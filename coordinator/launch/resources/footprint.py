@@ -182,9 +182,17 @@ def memory_limit_bytes(container_bytes: int) -> int:
 
 def task_limit_bytes(experiment: Experiment, run: Footprint, survey: Survey) -> int:
     """Return the memory limit of a device that uses the surveyed torch, as a task of Slurm does."""
-    cuda_bytes = CUDA_BUILD_BYTES if survey.torch_cuda else 0
-    cuda_bytes += CUDA_HOST_BYTES if experiment.resources.gpus not in ("auto", "none") else 0
-    return memory_limit_bytes(max(run.container_bytes) - run.cuda_bytes + cuda_bytes)
+    return memory_limit_bytes(max(run.container_bytes) - run.cuda_bytes + _cuda_bytes(experiment, survey))
+
+
+def run_limit_bytes(experiment: Experiment, run: Footprint, survey: Survey) -> int:
+    """Return the memory limit of a whole run on one host that uses the surveyed torch."""
+    return memory_limit_bytes(run.memory_bytes + _cuda_bytes(experiment, survey, run.num_processes))
+
+
+def _cuda_bytes(experiment: Experiment, survey: Survey, num_processes: int = 1) -> int:
+    uses_gpus = experiment.resources.gpus not in ("auto", "none")
+    return CUDA_BUILD_BYTES * bool(survey.torch_cuda) + CUDA_HOST_BYTES * num_processes * uses_gpus
 
 
 def most_neighbours(experiment: Experiment) -> int:

@@ -3,19 +3,20 @@
 from math import pi
 
 from coordinator.launch.resources.footprint import FORKED_BYTES, footprint, trace_bytes
-from coordinator.launch.resources.workers import IN_WORKERS
+from coordinator.launch.resources.host_share import usable_cores
+from coordinator.launch.resources.workers import IN_WORKERS, why_own_processes
 from protocol.components.loader import short
-from protocol.experiment.base.trait import Trait
 from protocol.experiment.checks.trace import trace_key
-from protocol.experiment.checks.traits import needing
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.workers import can_share_processes, worker_size
+from protocol.experiment.workers import worker_size
 from protocol.host.memory import require_free_memory
 from protocol.host.notes import note
 from protocol.wire.node_calls import Sizes
 
 LARGE_FLEET = 100
-"""Devices from which a run suggests workers."""
+"""Devices from which the memory of their processes matters."""
+MANY_DEVICES = 20
+"""Devices from which a run suggests workers, if they outnumber the cores."""
 LINK_BYTES = 1200
 """Memory of the coordinator for a link of the graph, measured on a complete graph."""
 
@@ -39,8 +40,8 @@ def require_memory(experiment: Experiment, sizes: Sizes) -> None:
 
 def suggest_workers(experiment: Experiment) -> None:
     """Name the setting that saves the processes of a large fleet, if the experiment can use it."""
-    is_large = worker_size(experiment) == 1 and experiment.devices >= LARGE_FLEET
-    if is_large and can_share_processes(experiment) and not any(needing(experiment, Trait.OWN_PROCESS)):
+    is_large = experiment.devices >= min(LARGE_FLEET, max(MANY_DEVICES, 2 * usable_cores()))
+    if is_large and worker_size(experiment) == 1 and not why_own_processes(experiment):
         note(
             f"{experiment.devices} processes take about {experiment.devices * FORKED_BYTES / 1e9:.1f} GB "
             f"without their data; set {IN_WORKERS} for the same results with less memory and CPU time"

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import ClassVar, TextIO
 
@@ -14,7 +15,8 @@ from coordinator.control.server import new_keys
 from coordinator.launch.describe import packet_error_tables
 from coordinator.launch.launcher import SEEN, Launcher, Prepared
 from coordinator.launch.resources.gpus import VISIBLE, Seen, query_gpus
-from coordinator.launch.resources.placement import candidates, share_out, without_gpus
+from coordinator.launch.resources.host_share import WHOLE_HOST, HostShare
+from coordinator.launch.resources.placement import candidates, place_in_share, share_out, without_gpus
 from coordinator.launch.scripts.process import LocalScript
 from coordinator.launch.scripts.script_processes import ScriptProcesses
 from coordinator.launch.scripts.user_environment import restored
@@ -47,6 +49,7 @@ class ScriptLauncher:
     """Whether connections are neither encrypted nor authenticated."""
     terminal: Callable[[], TextIO] | None = None
     """Returns the stream for the output of device 0; None: it stays in its log file."""
+    share: HostShare = WHOLE_HOST
     _failures: list[str] = field(default_factory=list)
     """How scripts have failed after their runs."""
     _gpus: tuple[str, ...] = ()
@@ -70,7 +73,10 @@ class ScriptLauncher:
         self._interrupt = interrupt
         seen = query_gpus(os.environ, interrupt) if experiment.may_use_gpus else Seen()
         chosen = candidates(experiment, seen)
-        placement = share_out(experiment, chosen) if chosen else without_gpus(experiment, seen)
+        if chosen:
+            placement = place_in_share(self.share, chosen, partial(share_out, experiment))
+        else:
+            placement = without_gpus(experiment, seen)
         for line in placement.lines:
             sys.stderr.write(f"hearsay: {line}\n")
         uuids: dict[int | None, str] = {gpu.index: gpu.uuid for gpu in chosen}

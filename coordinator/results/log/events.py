@@ -44,6 +44,8 @@ class Started(Message):
     """Bytes of one frame of parameters, without its header."""
     pids: tuple[int, ...]
     """Process id of each device, on its own host."""
+    devices_per_process: int | None = None
+    """Devices in each process, of which the last may have fewer; None in logs before format 8."""
     addresses: tuple[str, ...] = ()
     """Address of each device for its neighbours."""
     num_samples: tuple[int, ...]

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from coordinator.results.history.history import History
 from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.workers import worker_size
+from protocol.experiment.workers import with_worker_size, worker_size
 
 FORWARDS_PER_STEP = 3
 """Forward passes that a sample of a local step costs."""
@@ -65,6 +65,7 @@ def slow_evaluation_warnings(run: History, experiment: Experiment) -> list[str]:
     if not every or any(line.startswith(_PREDICTED) for line in run.started.warnings):
         return []
     devices = run.devices
+    experiment = with_worker_size(experiment, run.started.devices_per_process or worker_size(experiment))
     evaluation_s = longest_process_wall_s([one.evaluation_wall_s for one in devices], experiment)
     if evaluation_s < MIN_WALL_S:
         return []

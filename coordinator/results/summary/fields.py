@@ -189,5 +189,7 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """With `[privacy]`: local steps that epsilon counts, with those that were lost and taken again."""
     pids: tuple[int, ...]
     """Process id of each device."""
+    devices_per_process: int | None = None
+    """Devices in each process at the start, on which wall-clock times depend; None before release 0.8."""
     compare: dict[str, Self] = {}
     """The same experiment under other conditions (`--compare`)."""

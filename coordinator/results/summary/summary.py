@@ -163,6 +163,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         epsilon_per_device=tuple(one.epsilon for one in spent),
         private_steps_per_device=tuple(one.steps for one in spent),
         pids=run.started.pids,
+        devices_per_process=run.started.devices_per_process,
     )
 
 

@@ -15,7 +15,15 @@ from copy import copy, deepcopy
 from functools import partial
 from itertools import count, cycle
 from operator import is_
-from types import BuiltinMethodType, CellType, FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
+from types import (
+    BuiltinMethodType,
+    CellType,
+    FunctionType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+    SimpleNamespace,
+)
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -40,11 +48,16 @@ _METHODS = (MethodType, BuiltinMethodType)
 _UNSET = object()
 
 
+def users_modules() -> list[ModuleType]:
+    """Return the modules of the users' files that this process has imported."""
+    return [module for name, module in sys.modules.copy().items() if name.startswith(PREFIX)]
+
+
 def find_variables(others: Iterable[dict[str, Any]]) -> Variables:
     """Return the current variables of users' files and of other modules, and of all that these refer to."""
-    scopes = [vars(module) for name, module in sys.modules.copy().items() if name.startswith(PREFIX)]
+    scopes = [vars(module) for module in users_modules()]
     scopes += [one for one in others if "__file__" not in one or _is_users_file(one["__file__"])]
-    copier = _Copier({})
+    copier = VariableCopier({})
     for scope in scopes:
         copier.enter(scope, MAX_COPIED_ITEMS)
     return read_variables(copier.variables)
@@ -80,8 +93,8 @@ def shared_arrays(variables: Variables) -> list[Any]:
     return _copy(variables).shared
 
 
-def _copy(variables: Variables) -> "_Copier":
-    copier = _Copier(variables)
+def _copy(variables: Variables) -> "VariableCopier":
+    copier = VariableCopier(variables)
     for owner, _ in variables.values():
         copier.enter(owner, MAX_COPIED_ITEMS)
     return copier
@@ -104,7 +117,9 @@ def _read(owner: Any) -> dict[str, Any]:  # noqa: ANN401
     return values
 
 
-class _Copier:
+class VariableCopier:
+    """Makes one device's copies of variables, starting from those in `source` where it has them."""
+
     def __init__(self, source: Variables) -> None:
         self._source = source
         self._copies: dict[int, Any] = {}
@@ -119,7 +134,11 @@ class _Copier:
             # A bound method such as `rng.normal` follows the copy of its object, so it comes last.
             for name, value in sorted(values.items(), key=lambda item: type(item[1]) in _METHODS):
                 if not name.endswith("__") or FunctionType in (type(owner), type(value)):
-                    values[name] = self.copied(value, max_items)
+                    values[name] = self.copied_variable(owner, name, value, max_items)
+
+    def copied_variable(self, owner: object, name: str, value: Any, max_items: int) -> Any:  # noqa: ANN401
+        """Return a device's version of one variable of an owner."""
+        return self.copied(value, max_items)
 
     def copied(self, value: Any, max_items: int) -> Any:  # noqa: ANN401
         """Return a device's version of a value."""

@@ -35,8 +35,7 @@ def surveyed(devices, **found):
 
 @pytest.fixture(autouse=True)
 def four_cores(monkeypatch):
-    monkeypatch.setattr(workers, "num_cores", lambda: 4)
-    monkeypatch.setattr(workers.cgroup, "cores", lambda _: None)
+    monkeypatch.setattr(workers, "usable_cores", lambda: 4)
     monkeypatch.setattr(workers, "raise_descriptor_limit", lambda: 1024)
 
 
@@ -65,12 +64,15 @@ def test_too_many_open_files():
     ("experiment", "is_suggested"),
     [
         (fleet(100, 1), True),
-        (fleet(99, 1), False),
+        (fleet(20, 1), True),
+        (fleet(19, 1), False),
+        (fleet(100, 1, runtime={"clock": "wall"}), False),
         (fleet(100, 2), False),
         (fleet(100, 1, transport={"kind": "gloo"}), False),
     ],
 )
-def test_hint_for_large_fleets(capsys, experiment, is_suggested):
+def test_hint_for_large_fleets(capsys, monkeypatch, experiment, is_suggested):
+    monkeypatch.setattr("coordinator.launch.resources.memory.usable_cores", lambda: 4)
     suggest_workers(experiment)
     assert ("set resources.devices_per_process = auto" in capsys.readouterr().err) == is_suggested
 

@@ -1,0 +1,102 @@
+"""What the devices of a worker would share of a user's code, as the trial of a study finds it."""
+
+import pytest
+
+from coordinator.launch.describe import measure_for_workers
+from protocol.experiment.files.toml_file import load
+from tests.support.runs import SMALL
+
+pytestmark = pytest.mark.processes
+
+HEAD = "import numpy as np\nimport torch\nimport hearsay\n"
+MODEL = "\ndef model():\n    {}\n    return torch.nn.Linear(16, 10)\n"
+
+ORDINARY = """\
+import enum, logging, math, random, re, typing
+from abc import ABC, abstractmethod
+from collections import namedtuple
+from dataclasses import dataclass, field
+from functools import partial
+from math import sqrt
+from pathlib import Path
+from random import gauss
+from numpy.random import normal
+from torch import nn, tanh
+from torch.nn.functional import relu
+import helper
+
+LOG, HERE, WORD = logging.getLogger(__name__), Path(__file__).parent, re.compile("a")
+Shape, Maybe, Pair = tuple[int, ...], typing.Optional[int], namedtuple("Pair", "a b")
+WIDTHS, NAMES, KINDS = (16, (8, 4)), frozenset("ab"), {"relu": nn.ReLU, nn.Tanh: np.tanh}
+RNG, MEAN, LOSS = np.random.default_rng(0), torch.zeros(3), nn.CrossEntropyLoss()
+DEVICE, CALLS, ROOT = torch.device("cpu"), [], partial(pow, exp=0.5)
+
+class Kind(enum.Enum):
+    A = 1
+
+@dataclass(slots=True)
+class Options:
+    sizes: list = field(default_factory=list)
+
+OPTIONS = Options()
+
+class Base(nn.Module, ABC):
+    @abstractmethod
+    def size(self): ...
+
+    @property
+    def wide(self):
+        return super().training
+
+    @torch.no_grad()
+    def reset(self): ...
+"""
+LAZY_DATA = """
+class Items(torch.utils.data.Dataset):
+    def __len__(self):
+        return 200
+
+    def __getitem__(self, row):
+        return torch.full((16,), float(row)), row % 10
+
+def data():
+    return hearsay.Dataset(Items())
+"""
+ARRAYS = "\ndef data():\n    return hearsay.Dataset(np.random.rand(200, 16), np.arange(200) % 10)\n"
+
+CASES = {
+    "ordinary code": (ORDINARY + ARRAYS, "CALLS.append(1)", ""),
+    "a large array": ("TABLE = np.ones(10**5)", "pass", "the variable TABLE of lab.py"),
+    "a long list": ("ROWS = list(range(2000))", "pass", "the variable ROWS of lab.py"),
+    "an iterator": ("class A:\n    steps = iter(range(9))", "pass", "the variable A of lab.py"),
+    "a cache": ("import functools\n@functools.cache\ndef f(): ...", "pass", "the variable f of lab.py"),
+    "a library's object": ("import io\nS = {'a': io.StringIO()}", "pass", "the variable S of lab.py"),
+    "an instance in a set": ("class A: ...\nS = {A()}", "pass", "the variable S of lab.py"),
+    "two views": ("A = np.zeros(4)\nB = A[:2]", "pass", "the variable B of lab.py"),
+    "a global of later rounds": ("def f():\n    global N\n    N = 1", "pass", "the variable N of lab.py"),
+    "a new attribute": ("import helper", "helper.count = 1", "the variable count of helper.py"),
+    "an array from a call": ("X = None", "global X; X = np.ones(10**5)", "the variable X of lab.py"),
+    "a late import": ("", "import helper", "the variables of helper.py, which a function imports"),
+    "a module on the path": (
+        "import os, sys\nsys.path.append(os.path.dirname(__file__) + '/lib')\nimport far",
+        "pass",
+        "the variables of the module far",
+    ),
+    "items on demand": (LAZY_DATA, "pass", "the data set of lab:data, which is read item by item"),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_shared_state(tmp_path, case):
+    code, statement, shared = CASES[case]
+    (tmp_path / "lib").mkdir()
+    for name in ("helper.py", "lib/far.py"):
+        (tmp_path / name).write_text("STATE = [0]\n")
+    (tmp_path / "lab.py").write_text(HEAD + code + MODEL.format(statement))
+    text = SMALL.replace('kind = "mlp"\nhidden = [16]', 'kind = "lab:model"')
+    if "def data" in code:
+        text = text.replace('kind = "synthetic"\nnum_samples = 400\nnum_features = 16', 'kind = "lab:data"')
+    (tmp_path / "lab.toml").write_text(text)
+    trial = measure_for_workers(load(tmp_path / "lab.toml"))
+    assert trial.shared == shared
+    assert trial.sizes.num_parameters == 170
