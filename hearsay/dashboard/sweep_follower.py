@@ -126,7 +126,9 @@ class SweepFollower:
         forms = {one.name: one.form for one in quantities(record)}
         results = cell.estimates | ({"megabytes": means.megabytes} if means.megabytes else {})
         return {
-            "label": describe({key: value for key, value in cell.settings.items() if key in varied})
+            "label": describe(
+                {key: cell.settings[key] for key in cell.settings if key in varied} | cell.tuned
+            )
             or "all seeds",
             "settings": {key: label(value) for key, value in cell.settings.items()},
             "results": {

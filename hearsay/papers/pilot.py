@@ -1,9 +1,8 @@
-"""Pilot runs: they tune the arms of a comparison, on seeds that its verdicts do not use."""
+"""Pilot runs: the candidates of a comparison's arms, among which `hearsay.Tuning` chooses."""
 
 from dataclasses import replace
-from math import inf, isfinite
-from statistics import fmean
 
+import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Pilot, Table, written
 from hearsay.settings import Settings, overrides
 
@@ -36,7 +35,8 @@ def tuned(comparison: Comparison, measured: Measured) -> Comparison:
     """Return the comparison with the best candidate of each arm, given the finished runs of its pilot."""
     if (pilot := comparison.pilot) is None:
         return comparison
-    arms = (replace(_with(arm, _best(arm, pilot, measured)), name=arm.name) for arm in comparison.arms)
+    chosen = (_with(arm, _best(_tuning(arm, pilot, measured))) for arm in comparison.arms)
+    arms = (replace(one, name=arm.name) for one, arm in zip(chosen, comparison.arms, strict=True))
     return replace(comparison, arms=tuple(arms))
 
 
@@ -51,7 +51,7 @@ def pilot_table(comparison: Comparison, measured: Measured) -> Table | None:
                 arm.name,
                 _text(candidate),
                 written(measured.estimate(_with(arm, candidate).name, pilot.quantity)),
-                _chosen(arm, candidate) if candidate is _best(arm, pilot, measured) else "",
+                _chosen(_tuning(arm, pilot, measured), candidate),
             )
             for arm in comparison.arms
             for candidate in arm.candidates
@@ -59,19 +59,23 @@ def pilot_table(comparison: Comparison, measured: Measured) -> Table | None:
     )
 
 
-def _chosen(arm: Arm, candidate: Settings) -> str:
-    is_inside = 0 < arm.candidates.index(candidate) < len(arm.candidates) - 1
-    return "yes" if is_inside else "yes, at an end of the range"
+def _tuning(arm: Arm, pilot: Pilot, measured: Measured) -> hearsay.Tuning:
+    runs = (measured.of(_with(arm, candidate).name) for candidate in arm.candidates)
+    scores = [[pilot.quantity(own[seed]) if seed in own else None for seed in pilot.seeds] for own in runs]
+    return hearsay.Tuning(arm.candidates, scores, pilot.higher_is_better)
 
 
-def _best(arm: Arm, pilot: Pilot, measured: Measured) -> Settings:
-    def quality(candidate: Settings) -> float:
-        values = measured.values(_with(arm, candidate).name, pilot.quantity)
-        if len(values) < len(pilot.seeds) or not all(map(isfinite, values)):
-            return -inf  # a candidate that fails or diverges with one seed must not win with the others
-        return fmean(values) if pilot.higher_is_better else -fmean(values)
+def _best(tuning: hearsay.Tuning) -> Settings:
+    """Return the best candidate, or the first if all have lost, so that the page still has the arm."""
+    return tuning.best or next(iter(tuning.candidates), {})
 
-    return max(arm.candidates, key=quality, default={})
+
+def _chosen(tuning: hearsay.Tuning, candidate: Settings) -> str:
+    if candidate is not _best(tuning):
+        return ""
+    if tuning.best is None:
+        return "yes, although all have lost"
+    return "yes, at an end of the range" if tuning.keys_at_end else "yes"
 
 
 def _with(arm: Arm, candidate: Settings) -> Arm:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from threading import Lock
 from time import monotonic
 from types import TracebackType
 from typing import Self
@@ -15,6 +16,7 @@ from coordinator.results.log.events import Event
 from coordinator.results.summary.data_lines import data_lines
 from coordinator.results.summary.table_parts import number_text
 from hearsay.sweeps.points.point import Point, Result
+from hearsay.sweeps.tuning import has_diverged
 from hearsay.terminal.console import nonblocking_console
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import note
@@ -61,9 +63,12 @@ class RunView:
 class SweepView:
     """Progress display for a list of points."""
 
-    def __init__(self, console: Console, title: str, num_points: int) -> None:
+    def __init__(self, console: Console, title: str = "", num_points: int = 0) -> None:
         self._console = console = nonblocking_console(console)
         self._num_points = num_points
+        self._is_tuning = False
+        self._said: set[str] = set()
+        self._lock = Lock()
         self._num_before = self._num_done = self._num_failed = 0
         self._running: dict[int, RunView] = {}
         self._drawn_s = monotonic()
@@ -93,6 +98,20 @@ class SweepView:
             self._draw()
             self._live.stop()
 
+    def begin(self, title: str, num_points: int, *, is_tuning: bool = False) -> None:
+        """Start counting anew, for another list of points."""
+        self._num_points = num_points
+        self._num_before = self._num_done = self._num_failed = 0
+        self._is_tuning = is_tuning
+        self._progress.reset(self._task, total=num_points, description=title, said="")
+
+    def say(self, line: str) -> None:
+        """Show a line about the study, unless it has been shown before."""
+        with self._lock:
+            if line not in self._said and not is_blocked(self._console.file):
+                self._said.add(line)
+                self._console.print(f"hearsay: {line}", highlight=False, soft_wrap=True, markup=False)
+
     @contextmanager
     def watch(self, point: Point) -> Iterator[RunView]:
         """Create the view of a run that starts, in the thread of that run."""
@@ -106,8 +125,9 @@ class SweepView:
     def ended(self, point: Point, result: Result) -> None:
         """Process the result of a point, from this call or an earlier one."""
         self._count(point, result)
-        for warning in data_lines((), result.summary.warnings if result.summary else ()):
-            note(warning)
+        if result.summary and not self._is_tuning:  # poor candidates are expected
+            for warning in data_lines((), result.summary.warnings):
+                note(warning)
 
     def _count(self, point: Point, result: Result) -> None:
         if result.before:
@@ -118,7 +138,9 @@ class SweepView:
         self._num_failed += result.summary is None
         done = self._num_before + self._num_done
         what = f"failed: {result.failure}" if result.summary is None else _in_short(result)
-        line = f"{done} of {self._num_points}: {point.title}: {what}"
+        if self._is_tuning and result.summary and has_diverged(result.summary):
+            what = "diverged, so this candidate loses"
+        line = "tuning " * self._is_tuning + f"{done} of {self._num_points}: {point.title}: {what}"
         is_told = result.summary is None or not self._console.is_terminal
         if is_told and not is_blocked(self._console.file):
             self._console.print(line, highlight=False, soft_wrap=True, markup=False)

@@ -15,7 +15,8 @@ from hearsay.sweeps.points.folder import PICTURE, RECORD
 from hearsay.sweeps.points.grid import describe, label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
 from hearsay.sweeps.points.record import Cell, Numbers, PointRecord, SweepRecord
-from hearsay.sweeps.sweep import SweepResult
+from hearsay.sweeps.recorder import SweepResult
+from hearsay.sweeps.tuning import TUNING, TUNING_CAPTION
 from hearsay.terminal.wide_tables import fitted
 
 MAX_REASONS = 10
@@ -29,7 +30,9 @@ def print_results(swept: SweepResult, console: Console) -> None:
     console.print(*fitted(results_table(record), console.width, num_keys=len(record.cells[0].settings)))
     figure = f"no figure: {swept.no_picture}" if swept.no_picture else f"figure: {swept.folder / PICTURE}"
     lines = [*problem_lines(record), figure, f"sweep folder: {swept.folder}"]
-    if record.num_finished < len(record.points):
+    if record.tuning:
+        lines.append(f"tuning runs: {swept.folder / TUNING}")
+    if record.num_finished < len(record.points) or record.has_failures:
         lines.append(f"to resume, repeat the command with --out {swept.folder}")
     console.print("\n".join(lines), soft_wrap=True, highlight=False, markup=False)
 
@@ -55,10 +58,13 @@ def results_table(record: SweepRecord) -> Table:
         caption="\n".join(_captions(record)) or None,
     )
     keys = list(record.cells[0].settings)
+    tuned_keys = record.tuning.keys if record.tuning else ()
     shown = measured_quantities(record)
     for key in keys:
         words = any(isinstance(cell.settings[key], str) for cell in record.cells)
         table.add_column(key, justify="left" if words else "right", overflow="fold")
+    for key in tuned_keys:
+        table.add_column(f"{key} (tuned)", justify="right", overflow="fold")
     has_choices = any(cell.choices for cell in record.cells)
     if has_choices:
         table.add_column("automatic choices", overflow="fold")
@@ -69,6 +75,7 @@ def results_table(record: SweepRecord) -> Table:
     for cell in record.cells:
         table.add_row(
             *(label(cell.settings[key]) for key in keys),
+            *(Text(label(cell.tuned.get(key, "-"))) for key in tuned_keys),
             *[_choices(cell)] * has_choices,
             _count(cell),
             *(_estimate_text(cell.estimates.get(quantity.name), quantity.form) for quantity in shown),
@@ -106,6 +113,8 @@ def _captions(record: SweepRecord) -> list[str]:
     captions = []
     if record.num_finished:
         captions.append(interval_note(cell.num_finished for cell in record.cells))
+    if record.tuning:
+        captions.append(TUNING_CAPTION)
     for attackers in sorted({point.attackers for point in record.points} - {()}):
         captions.append(f"scores exclude the Byzantine devices {list(attackers)}")
     finished = [point.numbers for point in record.points if point.numbers]

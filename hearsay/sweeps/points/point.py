@@ -1,6 +1,5 @@
 """A point, which is one run of a study, its result, and the display of its progress."""
 
-from collections.abc import Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,6 +12,9 @@ from coordinator.results.summary.summary import Summary
 from hearsay.sweeps.points.inputs import find_inputs
 from protocol.experiment.experiment import Experiment
 
+PARTIAL = "partial"
+"""The suffix of the folder of an unfinished run."""
+
 
 @dataclass(frozen=True)
 class Point:
@@ -24,20 +26,18 @@ class Point:
     """Folder of the finished run; it never contains a part of a run."""
     script: UserScript | None = None
     """None for built-in devices."""
+    chooses_workers: bool = False
+    """Whether the user has left open which devices share a process."""
     planned_ns: int = field(default_factory=time_ns, compare=False)
 
     def inputs(self) -> dict[str, Path]:
         """Return the files and folders that it may read, besides data and those that a run copies."""
         return find_inputs(self.experiment, self.script, self.folder)
 
-    def needs(self, others: Iterable["Point"]) -> bool:
-        """Say whether its initial model or its teacher is the result of one of the other points."""
-        places = [
-            Path(one) for one in (self.experiment.model.start_from, self.experiment.task.teacher) if one
-        ]
-        return bool(places) and any(
-            one.is_relative_to(other.folder.resolve()) for other in others for one in places
-        )
+    def model_folders(self) -> list[Path]:
+        """Return the paths of its initial model and its teacher, and all folders that contain them."""
+        names = (self.experiment.model.start_from, self.experiment.task.teacher)
+        return [folder for name in names if name for folder in (Path(name), *Path(name).parents)]
 
 
 @dataclass(frozen=True)
@@ -47,7 +47,7 @@ class Result:
     summary: Summary | None
     failure: str = ""
     before: bool = False
-    """Whether an earlier call finished the point."""
+    """Whether an earlier call or another process finished the point."""
 
 
 class Watcher(Protocol):
@@ -55,6 +55,9 @@ class Watcher(Protocol):
 
     def watch(self, point: Point) -> AbstractContextManager[View]:
         """Create the view of a run that starts."""
+
+    def say(self, line: str) -> None:
+        """Show a line about the study, unless it has been shown before."""
 
     def tick(self) -> None:
         """Draw if it is time to."""

@@ -8,9 +8,11 @@ import shutil
 import signal
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
+import psutil
 import pytest
 import tomli_w
 
@@ -20,7 +22,8 @@ from coordinator.launch.ray_worker import run_device
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load, with_parts_in
-from tests.support.runs import SMALL, alive, session, wait_until
+from tests.support.runs import SMALL, alive, end_session, new_python, session, wait_until
+from tests.support.studies import TUNED, assert_same_sweep, run_ids, write_study
 
 DEVICES, NODES, ROUNDS = 4, 3, 1000
 CLUSTER_WALL_S = 400
@@ -240,3 +243,38 @@ def test_own_cluster(utils, run_on_ray, monkeypatch):
     assert len(run.parameters()) == 2
     assert not alive(pids(run))
     wait_until(lambda: not alive(session(run.process)))
+
+
+@pytest.mark.engines
+@pytest.mark.release
+@pytest.mark.timeout(2 * CLUSTER_WALL_S)
+def test_tuned_sweep_survives_a_dead_node(cluster, shell, tmp_path):
+    """Ray repeats the points of that node, and the folder equals that of a sweep on this host."""
+    file, out = write_study(tmp_path / "study"), tmp_path / "study" / "on ray"
+    node = cluster.add_node(num_cpus=2)
+    sweep = new_python("sweep", file, *TUNED, "--out", out, "--launcher", "ray")
+    try:
+        raylet = psutil.Process(node.all_processes["raylet"][0].process.pid)
+        tasks = []
+
+        def runs_a_point():
+            with suppress(psutil.Error):
+                tasks[:] = [one for one in raylet.children() if "run_point" in one.cmdline()[0]]
+                return any(one.children(recursive=True) for one in tasks)
+            return False
+
+        wait_until(runs_a_point, sweep, CLUSTER_WALL_S)
+        for process in raylet.children(recursive=True):
+            with suppress(psutil.Error):
+                process.kill()
+        cluster.remove_node(node, allow_graceful=False)
+        _, stderr = sweep.communicate(timeout=CLUSTER_WALL_S)
+    finally:
+        end_session(sweep)
+    assert sweep.returncode == 0, stderr
+    code, _, stderr = shell("sweep", file, *TUNED, "--out", tmp_path / "local", "--jobs=2", draws=False)
+    assert code == 0, stderr
+    assert_same_sweep(out, tmp_path / "local")
+    before = run_ids(out)
+    assert shell("sweep", file, *TUNED, "--out", out, draws=False)[0] == 0
+    assert run_ids(out) == before

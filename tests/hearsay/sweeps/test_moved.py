@@ -100,7 +100,7 @@ def test_paths_count_without_hashes(moved, capsys):
 def test_sweep_of_another_project_is_refused(tmp_path, monkeypatch):
     old = lay_out_grid(project(tmp_path / OLD), [], parse_axes(["seed=1,2"]))
     new = lay_out_grid(project(tmp_path / NEW), [], parse_axes(["seed=1,2"]))
-    record = SimpleNamespace(keys=old.keys, base=base_of(old), points=())
+    record = SimpleNamespace(keys=old.keys, base=base_of(old), points=(), tuning=None)
     monkeypatch.setattr("hearsay.sweeps.points.folder.read_record", lambda _: record)
     (tmp_path / "sweep.json").touch()
     with pytest.raises(BadInput, match=r"another sweep \(folder"), SweepFolder.open(tmp_path, new):

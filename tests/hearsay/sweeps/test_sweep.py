@@ -135,7 +135,8 @@ def test_output_of_sweep(swept):
     warnings = tuple(
         f"hearsay: warning: {one}" for one in ("device.cycles", "the accuracy", "the devices split")
     )
-    lines = [line for line in stderr.splitlines() if not line.startswith(warnings)]
+    notes = (*warnings, "hearsay: devices share worker processes")
+    lines = [line for line in stderr.splitlines() if not line.startswith(notes)]
     for number, line in enumerate(lines[:4], start=1):
         assert line.startswith(f"{number} of 4: radio.tx_power_dbm=")
     assert "4 of 4 points finished" in stderr
@@ -271,6 +272,7 @@ def test_killed_sweep_is_resumed(hold, shell, start, small):
 def test_interrupted_sweep_is_resumed(hold, shell, start, small):
     axes = ("rounds=4,10", "seed=1:2")
     hold.after(5)
+    axes += ("--set", "resources.devices_per_process=1")
     sweep = start(*axes, "--jobs", "2")
     halves = [sweep.under_way(f"rounds=10,seed={seed}") for seed in (1, 2)]
     started = [event for half in halves for event in events(half, "started")]

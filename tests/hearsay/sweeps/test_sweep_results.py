@@ -19,7 +19,7 @@ from hearsay.sweeps.points.grid import lay_out_grid
 from hearsay.sweeps.points.point import Point, Result
 from hearsay.sweeps.points.record import SweepRecord, make_record
 from hearsay.sweeps.progress import SweepView
-from hearsay.sweeps.sweep import SweepResult
+from hearsay.sweeps.recorder import SweepResult
 from hearsay.sweeps.table import print_results, results_table
 from protocol.experiment.experiment import Experiment
 from tests.support.builders import make_report
