@@ -19,6 +19,7 @@ from hearsay.deploy.slurm import render_slurm
 from protocol.errors import BadInput
 from tests.support.rendering import ALIKE, SURVEY, experiment
 from tests.support.runs import SMALL, events, parameters, wait_until
+from tests.support.studies import TUNED, assert_same_sweep, run_ids, write_study
 
 DEVICES, NODES = 6, 3
 JOB_WALL_S = 300
@@ -264,3 +265,73 @@ def test_time_limit(cluster, submit):
     assert cluster.wait_for_end(another) == "COMPLETED"
     assert "results" in cluster.output(another)  # of the finished run, which starts no device
     wait_until(lambda: not cluster.processes())
+
+
+@pytest.mark.processes
+def test_sweep_script(shell, tmp_path):
+    """With stand-ins for sbatch and hearsay, which print their arguments."""
+    file, script = write_study(tmp_path / "it's"), tmp_path / "sweep.sh"
+    options = ("--set", "name=a", "--folder", tmp_path / "a b", "--parts", "5", "--out", script)
+    code, _, stderr = shell("render", "slurm", file, *TUNED, *options)
+    assert code == 0, stderr
+    assert not (tmp_path / "a b").exists()
+    text = re.sub(r"export PATH=.*", f"export PATH={tmp_path}:$PATH", script.read_text())
+    assert re.search(r"^#SBATCH --cpus-per-task=1\n#SBATCH --mem=\d{3,4}M$", text, re.MULTILINE)
+    script.write_text(text)
+    for name, line in {
+        "sbatch": 'echo "$*" >&2; echo "$#;cluster"',
+        "hearsay": 'printf "%s\\n" "$@"',
+    }.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{line}\n")
+        (tmp_path / name).chmod(0o755)
+
+    def bash(*arguments):
+        environment = os.environ | {"SLURM_ARRAY_TASK_ID": "2", "SLURM_JOB_ID": ""}
+        return subprocess.run(["bash", script, *arguments], env=environment, capture_output=True, text=True)
+
+    assert bash("--time=5").stderr.splitlines() == [
+        f"--parsable --time=5 --array=1-5 {script} tuning",
+        f"--parsable --time=5 --array=1-4 --dependency=afterany:5 {script} points",
+        f"--parsable --time=5 --dependency=afterany:6 {script} collect",
+    ]
+    sweep = ["sweep", str(file), *TUNED[:2], "--set=name=a", f"--tune={TUNED[3]}", f"--out={tmp_path}/a b"]
+    assert bash("collect").stdout.splitlines() == sweep
+    assert bash("points").stdout.splitlines() == [*sweep, "--part", "2/4"]
+    assert bash("tuning").stdout.splitlines() == [*sweep, "--part", "2/5", "--tune-only"]
+    for arguments, message in {"seed=1:2": "needs --folder DIR", "--folder=a": "add its axes"}.items():
+        code, _, stderr = shell("render", "slurm", file, arguments)
+        assert (code, message in stderr) == (2, True)
+
+
+@pytest.mark.engines
+@pytest.mark.release
+@pytest.mark.timeout(3 * JOB_WALL_S)
+def test_tuned_sweep_survives_a_dead_node(cluster, shell, tmp_path):
+    """Only the run on that node is lost, and the folder equals that of a sweep on this host."""
+    file, out = write_study(tmp_path / "study"), tmp_path / "on slurm"
+    options = ("--folder", out, "--parts=3", "--out", cluster.folder / "sweep.sh")
+    code, _, stderr = shell("render", "slurm", file, *TUNED, *options)
+    assert code == 0, stderr
+    jobs = dict(re.findall(r"(\w+): job (\d+)", cluster("bash", "sweep.sh", "--exclusive")))
+    assert list(jobs) == ["tuning", "points", "collect"]
+
+    def has_claim_on_n3():
+        pids = {process.pid for process in cluster.processes(SLURMD_NODENAME="n3")}
+        with suppress(OSError, ValueError):
+            return any(json.loads(one.read_text())["pid"] in pids for one in out.glob("tuning/.claims/*"))
+        return False
+
+    wait_until(has_claim_on_n3, wall_s=JOB_WALL_S)
+    cluster.kill_node("n3")
+    before = run_ids(out)
+    try:
+        wait_until(lambda: (out / "sweep.png").exists(), wall_s=2 * JOB_WALL_S)
+        assert cluster.wait_for_end(jobs["collect"]) == "COMPLETED", cluster.output(jobs["collect"])
+    finally:
+        cluster.start_node("n3")
+    assert "4 of 4 points finished" in cluster.output(jobs["collect"])
+    assert " of 4: " not in cluster.output(jobs["collect"]), "the arrays have left nothing to run"
+    assert run_ids(out).items() > before.items()
+    code, _, stderr = shell("sweep", file, *TUNED, "--out", tmp_path / "local", "--jobs=2", draws=False)
+    assert code == 0, stderr
+    assert_same_sweep(out, tmp_path / "local")
