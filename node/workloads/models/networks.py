@@ -6,6 +6,7 @@ import torch
 from torch import nn
 
 from node.learning.model.flat_model import SelfInitialising
+from node.workloads.models.pooling import MaxPool2d
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model
 
@@ -21,11 +22,11 @@ def cnn(model: Model, sample_shape: tuple[int, ...], num_outputs: int) -> nn.Seq
         layers += [
             nn.Conv2d(channels, out, 3, padding=1),
             *group_norm(model, out, values_per_channel=height * width),
-            nn.ReLU(),
         ]
         if block > 0:
-            layers.append(nn.MaxPool2d(2))
+            layers.append(MaxPool2d())
             height, width = height // 2, width // 2
+        layers.append(nn.ReLU())  # after pooling it gives the same numbers, with a quarter of the work
         channels = out
     if not height * width:
         raise BadInput(f"model.channels: {len(model.channels)} blocks reduce the image to size 0; use fewer")
