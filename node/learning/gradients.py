@@ -1,6 +1,7 @@
 """Changes to the gradient of a local step: a bias, a proximal term, and a second gradient nearby (SAM)."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import TypeAlias
 
 import torch
 from torch import nn
@@ -8,13 +9,15 @@ from torch import nn
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.modes import on_trial
 
+Biases: TypeAlias = Sequence[tuple[nn.Parameter, torch.Tensor]]
+"""Parameters, each with a tensor of its shape."""
 LEAST_NORM = 1e-12
 """A gradient of zero has no direction, and must not be divided by its norm."""
 
 
-def add_bias_(model: FlatModel, bias: torch.Tensor) -> None:
-    """Add a vector like the model's `parameters` to their gradients."""
-    for p, part in model.split(bias):
+def add_biases_(biases: Biases) -> None:
+    """Add each bias to the gradient of its parameter."""
+    for p, part in biases:
         if p.requires_grad:
             p.grad = dense_gradient(p).add_(part)
 

@@ -229,6 +229,7 @@ def test_training_without_local_steps():
 def test_evaluation_against_numpy(batch, monkeypatch):
     """100 test samples: several batches with a remainder, exactly one, and a part of one."""
     monkeypatch.setattr(node.learning.task, "EVALUATION_BATCH", batch)
+    monkeypatch.setattr("node.learning.model.evaluation_size.MAX_VALUES", 0)
     trainer, model = trainer_of(Training())
     trainer.local_sgd(5)
     before = model.x.clone()
