@@ -1,6 +1,7 @@
 """Optional features of the system: as they are here, without those that conda lacks, and as on macOS."""
 
 import os
+import platform
 import re
 import resource
 import socket
@@ -150,3 +151,26 @@ def test_batch_scheduling_is_for_new_threads_under_the_default_policy():
 def test_batch_scheduling_on_a_system_without_it(monkeypatch):
     monkeypatch.delattr(os, "SCHED_BATCH")
     assert scheduling_policies(os.SCHED_OTHER) == (os.SCHED_OTHER, os.SCHED_OTHER)
+
+
+FAULTS = """\
+import resource
+from protocol.host.system import keep_free_memory
+
+def faults_of_second_step():
+    for _ in range(2):
+        before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+        [b"x" * 2**21 for _ in range(8)]
+    return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
+
+keep_free_memory()
+print(faults_of_second_step())
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries have no such limits")
+def test_kept_memory_is_not_faulted_in_again():
+    """By default, glibc returns the 4,096 pages of each step to the system."""
+    done = subprocess.run([sys.executable, "-c", FAULTS], capture_output=True, timeout=RUN_WALL_S, check=True)
+    assert int(done.stdout) < 400
