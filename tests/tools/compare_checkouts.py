@@ -135,6 +135,7 @@ EXPERIMENTS: dict[str, dict[str, object]] = {
 
 TEXTS = {"reason", "why_early"}
 WALL = ("run_id", "run_dir", "wall_s", "startup_wall_s", "round_wall_s_p50", "round_wall_s_p95", "pids")
+WALL += ("devices_per_process",)
 OF_THE_HOST = {*WALL, *TEXTS, "addresses", "stages_wall_s", "evaluation_wall_s", "deadlines_missed"}
 OF_THE_HOST |= {"train_wall_s", "wait_wall_s"}  # of the summary of sites
 RENAMED_FIELDS = {"pilot": "calibration", "heard": "links", "spent": "cost", "scheme": "of"}
