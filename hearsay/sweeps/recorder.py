@@ -9,11 +9,10 @@ from time import monotonic, thread_time
 from coordinator.results.summary.differences import Differences, find_differences
 from hearsay.sweeps.analysis.target import costs_to
 from hearsay.sweeps.points.folder import PICTURE, SweepFolder
-from hearsay.sweeps.points.grid import SweepGrid, describe
+from hearsay.sweeps.points.grid import SweepGrid
 from hearsay.sweeps.points.point import Result
-from hearsay.sweeps.points.record import PointRecord, SweepRecord, ToTarget, make_record
+from hearsay.sweeps.points.record import SweepRecord, ToTarget, make_record
 from hearsay.sweeps.points.runner import with_results
-from hearsay.sweeps.tuning import FAILED_TUNING
 from protocol.errors import RunError
 
 MAX_POINTS_WITHOUT_PAUSE = 16
@@ -42,14 +41,17 @@ class Recorder:
         folder: SweepFolder,
         target: float | None = None,
         warnings: Sequence[str] = (),
-        failed_tuning: Sequence[PointRecord] = (),
+        num_failed_tuning: int = 0,
     ) -> None:
-        """Write the record of a sweep without results; raises RunError."""
+        """Write the record of a sweep without results; raises RunError.
+
+        The last two arguments are the warnings of its tuning, and the number of failed tuning runs.
+        """
         self._grid = grid
         self._folder = folder
         self._target = target
-        self._warnings = (*warnings, *_failure_warnings(failed_tuning))
-        self._num_failed_tuning = len(failed_tuning)
+        self._warnings = warnings
+        self._num_failed_tuning = num_failed_tuning
         self._names = [folder.of(point) for point in grid.points]
         self._compared = [point.request.compared(point.title, point.experiment) for point in grid.points]
         self.planned = find_differences(self._compared)
@@ -90,13 +92,6 @@ class Recorder:
         if len(self._grid.points) > MAX_POINTS_WITHOUT_PAUSE:
             self._next_write_s = monotonic() + PAUSE_FACTOR * (thread_time() - began_s)
         return record
-
-
-def _failure_warnings(failed: Sequence[PointRecord]) -> list[str]:
-    return [
-        f"{FAILED_TUNING}: {len(failed)}, first {describe(first.settings)}: {first.reason}"
-        for first in failed[:1]
-    ]
 
 
 def _draw(record: SweepRecord, path: Path) -> str:

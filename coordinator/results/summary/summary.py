@@ -58,6 +58,11 @@ class Summary(SummaryFields):
             score += f", averaged model {number_text(self.mean_model_score, '.3f')}"
         return f"{self.run_id}: {self.how} after {self.rounds} rounds{score}" + ", INVALID" * (not self.valid)
 
+    @property
+    def is_sound(self) -> bool:
+        """Whether the results are valid, no device was lost, and the host delivered every frame."""
+        return self.valid and not self.devices_lost and not self.frames_missing_wall
+
     def all_invalid_reasons(self) -> str:
         """Return why this run, or a run that it is compared with, is not valid; empty if all are valid."""
         others = {f"{name}: ": other.invalid_reason for name, other in self.compare.items()}

@@ -4,6 +4,7 @@ They need no locks and no common clock. The owner touches its claims regularly, 
 over after it has seen no change for a minute, or at once if it can see that the owner has ended.
 """
 
+import errno
 import os
 import secrets
 import socket
@@ -21,6 +22,8 @@ from protocol.host.threads import start_thread
 CLAIMS = ".claims"
 TOUCH_WALL_S = 5.0
 EXPIRY_WALL_S = 60.0
+_RACES = (errno.EEXIST, errno.ENOENT, errno.ESTALE)
+"""Errors which show that another process has just created or removed a claim."""
 
 
 class _Owner(BaseModel):
@@ -45,6 +48,8 @@ class Claims:
         )
         self._content = self._owner.model_dump_json().encode()
         self._held: set[str] = set()
+        self.taken_over: set[str] = set()
+        """The points whose owners had died."""
         self._seen: dict[str, tuple[object, float]] = {}
         """The last state of each claim of another process, and since when it has been seen."""
 
@@ -67,17 +72,24 @@ class Claims:
     def take(self, name: str) -> bool:
         """Claim a point unless a living process has it; raises OSError."""
         file = self._folder / name
+        is_created = False
         try:
             with suppress(FileNotFoundError):
                 if not self._is_abandoned(file):
                     return False
                 file.unlink()
+                self.taken_over.add(name)
             self._folder.mkdir(parents=True, exist_ok=True)
             with file.open("xb", buffering=0) as claim:
-                self._held.add(name)
+                is_created = True
                 claim.write(self._content)
-        except (FileExistsError, FileNotFoundError):  # another process was faster, or has just tidied up
+        except OSError as error:
+            if is_created:  # the disk is full, and others would wait for the empty claim
+                file.unlink(missing_ok=True)
+            if error.errno not in _RACES:
+                raise
             return False
+        self._held.add(name)
         return True
 
     def release(self, name: str) -> bool:

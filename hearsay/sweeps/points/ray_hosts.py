@@ -2,6 +2,7 @@
 
 import os
 import re
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from io import BytesIO
@@ -48,6 +49,11 @@ class RayHosts:
             require_own_files(point.experiment, has_coordinator=False)
             refuse_gpu_list(point.experiment)
         require_ray()
+        if (ray := sys.modules.get("ray")) and ray.is_initialized():
+            raise BadInput(
+                'launcher = "ray": needs a connection of its own, which carries the files; call '
+                "ray.shutdown() first, and name the cluster in RAY_ADDRESS"
+            )
         self._jobs = jobs
         self._files: dict[object, str] = {}
         """The folder in the tasks' working directory for each set of files."""

@@ -7,11 +7,12 @@ import pytest
 
 import hearsay
 from coordinator.launch.resources.host_share import HostShare
-from coordinator.launch.resources.placement import place, place_in_share, share_out
+from coordinator.launch.resources.placement import place, place_in_share, place_run, share_out
 from coordinator.launch.resources.workers import cores_for_study, in_workers, why_own_processes
 from coordinator.launch.trials import Trials
 from hearsay.settings import source
 from hearsay.sweeps.points.request import Request
+from protocol.experiment.files.toml_file import load
 from tests.coordinator.launch.test_placement import gpu, run_of, surveyed
 from tests.support.runs import parameters
 from tests.support.studies import MODEL, record, write_study
@@ -86,6 +87,9 @@ def test_settings_that_need_processes(settings, reason):
 )
 def test_a_default_that_is_written_is_a_choice(in_file, overrides, swept, is_open):
     assert Request(source(in_file), overrides, swept).leaves_placement_open is is_open
+    loaded = hearsay.load_experiment(in_file)
+    assert Request(source(loaded), overrides, swept).leaves_placement_open is is_open
+    assert loaded == load(source(in_file))
 
 
 def test_points_share_a_trial_unless_model_data_or_code_differ(tmp_path):
@@ -120,6 +124,13 @@ def test_jobs_spread_over_gpus(jobs, expected):
     assert gpus_of_jobs(jobs, gpus, partial(share_out, experiment)) == expected
     found = gpus_of_jobs(jobs, gpus, partial(place, in_workers(experiment), survey=surveyed()))
     assert found == expected
+
+
+@pytest.mark.parametrize(("wanted", "used"), [("auto", None), ("all", 0)])
+def test_workers_move_no_run_from_the_cpu_to_a_gpu(wanted, used):
+    """One CUDA context fits, but not one for each device."""
+    placement = place_run(run_of(32, wanted), [gpu(0, 8)], surveyed(), HostShare(), uses_workers=True)
+    assert set(placement.gpus) == {used}
 
 
 @pytest.mark.parametrize("wanted", ["auto", "all"])

@@ -10,7 +10,8 @@ import pytest
 import hearsay
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.tuned_grid import lay_out_sweep
-from hearsay.sweeps.tuning import FIRST_SEED, range_warnings, tuning_seeds
+from hearsay.sweeps.tuning import FIRST_SEED, range_warnings, run_warnings, tuning_seeds
+from tests.support.fake_runs import summary
 from tests.support.runs import parameters
 from tests.support.studies import assert_same_sweep, record, run_ids, write_study
 
@@ -33,13 +34,32 @@ def test_choice(scores, higher_is_better, best, is_at_end):
     tuning = hearsay.Tuning([{"a": 2}, {"a": 3}, {"a": 1}], scores, higher_is_better)
     assert tuning.best == (best and {"a": best})
     assert range_warnings({"b=1": tuning}) == is_at_end * [
-        "the best a lies at an end of its range: 3 for b=1; add candidates beyond it"
+        "the best a lies at an end of its range: 3 for b=1; if possible, add candidates beyond it"
     ]
 
 
 def test_only_numbers_have_a_range():
     candidates = [{"a": a, "kind": kind, "on": kind == "x", "b": 1} for a in (1, 2) for kind in "xy"]
     assert hearsay.Tuning(candidates, [[4], [3], [2], [1]]).keys_at_end == ["a"]
+
+
+def test_each_kind_has_its_own_range():
+    candidates = [
+        {"kind": kind, "a": a} for kind, values in {"x": (2, 3), "y": (1, 2)}.items() for a in values
+    ]
+    assert hearsay.Tuning(candidates, [[4], [3], [2], [1]]).keys_at_end == ["a"]
+
+
+def test_runs_with_faults_are_named():
+    runs = {
+        "sound": summary(),
+        "diverged": summary(valid=False, devices_diverged={0: 1}),
+        "lossy": summary(devices_lost=(1,)),
+    }
+    assert run_warnings(runs, {}) == [
+        "tuning runs that count although they had faults: 1, first lossy: devices were lost, or frames were "
+        "not delivered"
+    ]
 
 
 def test_tuning_seeds_are_never_reported():
@@ -64,6 +84,8 @@ def test_bad_candidates(small, axes, tuned, overrides, message):
 
 def test_seed_that_is_no_axis(small):
     grid = lay_out_sweep(small, ["seed=7"], parse_axes(["rounds=1"]), parse_axes([f"{RATE}=0.1,1"]))
+    small.write_text("half edi")  # while the tuning runs
+    assert grid.points[0].request.leaves_placement_open
     assert [point.experiment.seed for point in grid.points] == [7]
     assert [point.experiment.seed for point in grid.tuning.points] == 2 * list(tuning_seeds([7]))
 

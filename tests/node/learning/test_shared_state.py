@@ -20,6 +20,7 @@ from functools import partial
 from math import sqrt
 from pathlib import Path
 from random import gauss
+from numpy import concatenate
 from numpy.random import normal
 from torch import nn, tanh
 from torch.nn.functional import relu
@@ -36,6 +37,8 @@ class Kind(enum.Enum):
 
 @dataclass(slots=True)
 class Options:
+    width: int = 3
+    layer: type = nn.ReLU
     sizes: list = field(default_factory=list)
 
 OPTIONS = Options()
@@ -74,7 +77,22 @@ CASES = {
     "an instance in a set": ("class A: ...\nS = {A()}", "pass", "the variable S of lab.py"),
     "two views": ("A = np.zeros(4)\nB = A[:2]", "pass", "the variable B of lab.py"),
     "a global of later rounds": ("def f():\n    global N\n    N = 1", "pass", "the variable N of lab.py"),
-    "a new attribute": ("import helper", "helper.count = 1", "the variable count of helper.py"),
+    "a new attribute": ("import helper", "setattr(helper, 'n', 1)", "the variable n of helper.py"),
+    "an attribute of later rounds": (
+        "def f(): ...\ndef g():\n    f.n = 1",
+        "pass",
+        "the variable f.n of lab.py",
+    ),
+    "a default of a dataclass": (
+        "import dataclasses\n@dataclasses.dataclass\nclass A:\n    rng: object = np.random.default_rng(0)",
+        "pass",
+        "the variable A of lab.py",
+    ),
+    "an instance in a module": (
+        "class A: ...\nONE = A()\nNET = torch.nn.ReLU()\nNET.one = ONE",
+        "pass",
+        "the variable NET of lab.py",
+    ),
     "an array from a call": ("X = None", "global X; X = np.ones(10**5)", "the variable X of lab.py"),
     "a late import": ("", "import helper", "the variables of helper.py, which a function imports"),
     "a module on the path": (
