@@ -27,6 +27,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.files.toml_file import dump
 from protocol.host.extras import require_torch
+from protocol.host.notes import note
 from protocol.host.out_of_memory import SIGKILL_HINT
 from protocol.host.progress import on_progress
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
@@ -181,7 +182,7 @@ def _ask(question: str, experiment: Experiment, wall_s: float, interrupt: Interr
         if code:
             raise RunError(f"python -m node {question} failed: {last_line or f'exit code {code}'}")
         if last_line:
-            sys.stderr.write(f"hearsay: {last_line}\n")
+            _pass_on(last_line)
         return answer.read_text(encoding="utf-8")
 
 
@@ -212,6 +213,13 @@ def _kill_when_overdue(
     process.kill()
 
 
+def _pass_on(message: str) -> None:
+    if message.startswith("hearsay: "):  # a note on the experiment, which this process may have shown already
+        note(message.removeprefix("hearsay: "))
+    else:
+        sys.stderr.write(f"hearsay: {message}\n")
+
+
 def _pass_on_progress(messages: Connection) -> str:
     """Print the progress of a process on stderr; return its last message, which may say why it failed.
 
@@ -224,6 +232,6 @@ def _pass_on_progress(messages: Connection) -> str:
                 message += f"\n{line.rstrip()}"
                 continue
             if message:
-                sys.stderr.write(f"hearsay: {message}\n")
+                _pass_on(message)
             message = line.strip().removeprefix("node: ")
     return message

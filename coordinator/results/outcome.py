@@ -9,14 +9,21 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coordinator.results.folder.late_reports import add_late_reports
-from coordinator.results.folder.run_folder import COMPARE, REPORT, SUMMARY, parameter_files, write_whole
+from coordinator.results.folder.run_folder import (
+    COMPARE,
+    REPORT,
+    SUMMARY,
+    not_a_run,
+    parameter_files,
+    write_whole,
+)
 from coordinator.results.history.history import History, history
 from coordinator.results.log.event_log import has_log, is_written, read_events
 from coordinator.results.summary.choices import run_choices
 from coordinator.results.summary.differences import find_differences, repeated
 from coordinator.results.summary.summary import Summary, summarise
 from coordinator.results.summary.validity import caveats_of_run
-from protocol.errors import BadInput, RunError
+from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.stages import last_stage
 from protocol.host.storage.run_files import EXPERIMENT
@@ -108,7 +115,7 @@ def report(folder: Path, *, draws: bool) -> Summary:
     check_format(folder)
     folder = last_stage(folder.resolve())
     if not (folder / EXPERIMENT).is_file():
-        raise BadInput(f"{folder}: not the folder of a run; name one, as in runs/NAME")
+        raise not_a_run(folder)
     if not is_written(folder):
         add_late_reports(folder)
     outcomes = {"run": read_outcome(folder)}

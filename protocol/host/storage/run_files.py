@@ -4,6 +4,8 @@ from pathlib import Path
 
 EXPERIMENT = "experiment.toml"
 SWEEP_RECORD = "sweep.json"
+POINTS = "points"
+"""The folder of the runs of a sweep."""
 CHECKPOINTS = "checkpoints"
 EXPORTED_WEIGHTS = "model.safetensors"
 """The tensors in the folder of an exported model."""

@@ -10,7 +10,7 @@ import pytest
 import hearsay
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.tuned_grid import lay_out_sweep
-from hearsay.sweeps.tuning import FIRST_SEED, range_warnings, run_warnings, tuning_seeds
+from hearsay.sweeps.tuning import FIRST_SEED, choice_warnings, run_warnings, tuning_seeds
 from tests.support.fake_runs import summary
 from tests.support.runs import parameters
 from tests.support.studies import assert_same_sweep, record, run_ids, write_study
@@ -33,7 +33,10 @@ def test_choice(scores, higher_is_better, best, is_at_end):
     """The ends are those of the values, and not of the list."""
     tuning = hearsay.Tuning([{"a": 2}, {"a": 3}, {"a": 1}], scores, higher_is_better)
     assert tuning.best == (best and {"a": best})
-    assert range_warnings({"b=1": tuning}) == is_at_end * [
+    ties = ["several candidates are equally good for b=1; the first of them is used"] * (
+        scores[1] == scores[2]
+    )
+    assert choice_warnings({"b=1": tuning}) == ties + is_at_end * [
         "the best a lies at an end of its range: 3 for b=1; if possible, add candidates beyond it"
     ]
 
@@ -172,7 +175,9 @@ def test_parts_equal_the_whole(tuned, shell, tmp_path):
     ]:
         code, _, stderr = shell("sweep", file, *options, "--out", out)
         assert (code, message in stderr) == (2, True), stderr
+    assert "contains parts of a sweep; collect them" in shell("export", out)[2]
     sweep()
+    assert "contains a sweep; name one of its runs" in shell("report", out)[2]
     assert run_ids(out).items() > before.items()
     assert_same_sweep(out, tuned[1])
     assert record(out)["warnings"] == record(tuned[1])["warnings"]
