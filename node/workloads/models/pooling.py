@@ -20,10 +20,16 @@ class MaxPool2d(nn.MaxPool2d):
 
     def forward(self, input: torch.Tensor) -> torch.Tensor:  # noqa: A002  # torch's name
         """Return the largest value in each block of 2 x 2 pixels."""
-        if not torch.jit.is_scripting():  # noqa: SIM102  # TorchScript skips only a block with this condition
-            if _has_faster_way(input):
-                return _gather_maxima(input) if torch.is_grad_enabled() else _compare_pixels(input)
+        # TorchScript does not compile a block with this condition.
+        if not torch.jit.is_scripting():  # type: ignore[attr-defined]
+            return _pool(input)
         return max_pool2d(input, 2)
+
+
+def _pool(x: torch.Tensor) -> torch.Tensor:
+    if not _has_faster_way(x):
+        return max_pool2d(x, 2)
+    return _gather_maxima(x) if torch.is_grad_enabled() else _compare_pixels(x)
 
 
 def _has_faster_way(x: torch.Tensor) -> bool:
