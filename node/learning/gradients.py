@@ -18,7 +18,11 @@ LEAST_NORM = 1e-12
 def add_biases_(biases: Biases) -> None:
     """Add each bias to the gradient of its parameter."""
     for p, part in biases:
-        if p.requires_grad:
+        if not p.requires_grad:
+            continue
+        if (gradient := p.grad) is not None and gradient.layout == torch.strided:
+            gradient.add_(part)  # converting and assigning it would take as long again
+        else:
             p.grad = dense_gradient(p).add_(part)
 
 
