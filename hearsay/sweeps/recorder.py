@@ -7,9 +7,10 @@ from pathlib import Path
 from time import monotonic, thread_time
 
 from coordinator.results.summary.differences import Differences, find_differences
+from hearsay.sweeps.analysis.quantities import NO_AXIS
 from hearsay.sweeps.analysis.target import costs_to
 from hearsay.sweeps.points.folder import PICTURE, SweepFolder
-from hearsay.sweeps.points.grid import SweepGrid
+from hearsay.sweeps.points.grid import SweepGrid, apart_from_seed
 from hearsay.sweeps.points.point import Result
 from hearsay.sweeps.points.record import SweepRecord, ToTarget, make_record
 from hearsay.sweeps.points.runner import with_results
@@ -96,6 +97,8 @@ class Recorder:
 
 def _draw(record: SweepRecord, path: Path) -> str:
     """Draw the sweep if possible; otherwise return why it is not."""
+    if not apart_from_seed(record.keys):  # known without matplotlib, which takes half a second to load
+        return NO_AXIS
     from hearsay.sweeps.analysis.figure import (  # loads matplotlib only after the runs
         draw,
         missing_figure_reason,

@@ -25,6 +25,8 @@ class Quantity(NamedTuple):
 
 
 MEAN_MODEL_SCORE = "mean_model_score"
+NO_AXIS = "no axis except the seed"
+"""Why such a sweep has no figure."""
 COSTS = (
     Quantity("joules", "energy", "energy (J)", "all devices, whole run [J]", ".4g"),
     Quantity("air_s", "simulated time", "simulated time (s)", "whole run [s]", ".4g"),
