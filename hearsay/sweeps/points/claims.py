@@ -48,8 +48,8 @@ class Claims:
         )
         self._content = self._owner.model_dump_json().encode()
         self._held: set[str] = set()
-        self.taken_over: set[str] = set()
-        """The points whose owners had died."""
+        self.of_others: set[str] = set()
+        """The points on which a claim of another process has been seen."""
         self._seen: dict[str, tuple[object, float]] = {}
         """The last state of each claim of another process, and since when it has been seen."""
 
@@ -78,7 +78,6 @@ class Claims:
                 if not self._is_abandoned(file):
                     return False
                 file.unlink()
-                self.taken_over.add(name)
             self._folder.mkdir(parents=True, exist_ok=True)
             with file.open("xb", buffering=0) as claim:
                 is_created = True
@@ -110,6 +109,7 @@ class Claims:
         with file.open("rb") as claim:  # NFS refreshes the cached attributes of a file when it is opened
             content = claim.read()
             state = content, os.fstat(claim.fileno()).st_mtime_ns
+        self.of_others.add(file.name)
         with suppress(ValidationError):  # it is being written
             owner = _Owner.model_validate_json(content)
             if owner.namespace and owner.namespace == self._owner.namespace and not is_running(owner.pid):
