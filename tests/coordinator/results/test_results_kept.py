@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from coordinator.control.interrupt import Interrupt
 from coordinator.results import interim_report
 from hearsay.sweeps.points import runner
 from node.control.run_files import SharedRunFolder
@@ -16,7 +17,7 @@ from protocol.host.storage.run_files import EXPERIMENT
 from tests.support.runs import wait_until
 
 
-def test_finished_point_is_kept(tmp_path, monkeypatch):
+def test_finished_point_is_kept(tmp_path):
     """For example, its graph file was deleted: the experiment counts as changed, and cannot be run."""
     point = runner.Point("a point", Experiment(), tmp_path / "seed=1")
     point.folder.mkdir()
@@ -25,8 +26,7 @@ def test_finished_point_is_kept(tmp_path, monkeypatch):
     def fail(*_):
         raise RunError("no such file")
 
-    monkeypatch.setattr(runner, "run", fail)
-    result = runner._run_whole(point, watcher=None, interrupt=SimpleNamespace(count=0))
+    result = runner._run_whole(point, SimpleNamespace(run=fail), 0, None, Interrupt(), tidies=True)
     assert result == runner.Result(None, "no such file")
     assert (point.folder / EXPERIMENT).read_text() == "devices = 3"
 
