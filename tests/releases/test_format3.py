@@ -93,7 +93,7 @@ def test_sweep_opens_and_keeps_its_runs_when_it_is_repeated(shell, study):
 
 
 def test_sweep_keeps_a_server_that_ignored_the_rule_of_its_file(study, notes, monkeypatch):
-    monkeypatch.setattr("hearsay.sweeps.sweep._draw", lambda *_: "")  # a figure costs as much as a run
+    monkeypatch.setattr("hearsay.sweeps.recorder._draw", lambda *_: "")  # a figure costs as much as a run
     monkeypatch.setattr("hearsay.sweeps.points.runner._has_same_data", lambda *_: True)  # it starts a process
     folder, file = study / "sweep", study / "server/run/experiment.toml"
     record, point = json.loads((folder / "sweep.json").read_text()), "points/aggregation.kind=server"
