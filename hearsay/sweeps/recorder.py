@@ -30,11 +30,11 @@ class SweepResult:
     record: SweepRecord
     folder: Path
     no_picture: str
-    """Why there is no figure; empty if there is one."""
+    """Why `sweep.png` was not drawn; empty if it was."""
 
 
 class Recorder:
-    """Keeps `sweep.json` up to date while points end."""
+    """Collects the results of a sweep's runs, and rewrites its `sweep.json` as they arrive."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Recorder:
         self._write(self.planned)
 
     def add(self, number: int, result: Result) -> None:
-        """Take note of the result of a point."""
+        """Store the result of the point with this index in the grid, for the next `sweep.json`."""
         self._results[number] = result
         if self._target is not None and result.summary is not None:
             self._reached[number] = costs_to(self._target, self._folder.path / self._names[number])
