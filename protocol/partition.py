@@ -4,7 +4,7 @@ Every split is complete and disjoint, and a pure function of its arguments. BadI
 be met; only a base station is left empty.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping
 
 import numpy as np
 import numpy.typing as npt
@@ -132,11 +132,16 @@ def _own(
     def split(number: int) -> list[Indices]:
         given = {"labels": labels, "num_devices": number, "seed": seed, "groups": groups}
         found = call("data.partition", data.partition, given, thaw(data.options))
-        return list(map(np.asarray, found)) if isinstance(found, Sequence) else []
+        if isinstance(found, Mapping) and found.keys() == set(range(len(found))):
+            found = [found[device] for device in range(len(found))]
+        if isinstance(found, Mapping) or not isinstance(found, Iterable) or getattr(found, "ndim", 1) == 0:
+            return []
+        return [np.asarray(sorted(part) if isinstance(part, set) else part) for part in found]
 
     where = f"data.partition = {short(data.partition)}"
     arrays = split(num_devices)
-    if num_empty and not any(part.size for part in arrays[:num_empty]):  # it leaves out the servers itself
+    leaves_out_servers = num_empty and arrays and not any(part.size for part in arrays[:num_empty])
+    if leaves_out_servers:
         arrays = split(num_empty + num_devices)[num_empty:]
     are_indices = all(part.ndim == 1 and (part.dtype.kind in "iu" or not len(part)) for part in arrays)
     if len(arrays) != num_devices or not are_indices:

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -159,3 +160,31 @@ def test_unlikely_partition():
     labels = np.arange(1_000_000) % 10
     with pytest.raises(BadInput, match=r"^data\.dirichlet_alpha = 0\.01: in 1000 draws .*raise it, or lower"):
         partition(labels, 150, split, seed=1)
+
+
+def blocks(num_devices, form):
+    rows = np.arange(256).reshape(num_devices, -1)
+    forms = {
+        "array": rows,
+        "tensor": torch.from_numpy(rows),
+        "generator": iter(rows),
+        "dict of sets": {device: set(rows[device]) for device in reversed(range(num_devices))},
+    }
+    return forms.get(form)
+
+
+def split_in_form(form):
+    data = Data(partition=f"{__name__}:blocks", options={"form": form})
+    return partition(np.zeros(256, dtype=int), 5, data, seed=0, num_empty=1)
+
+
+@pytest.mark.parametrize("form", ["array", "tensor", "generator", "dict of sets"])
+def test_a_custom_partition_may_be_any_collection(form):
+    server, *clients = split_in_form(form)
+    assert not len(server)
+    np.testing.assert_equal(np.stack(clients), np.arange(256).reshape(4, -1))
+
+
+def test_a_wrong_result_is_not_taken_for_an_empty_server():
+    with pytest.raises(BadInput, match="must return a list of 4 arrays"):
+        split_in_form("nothing")
