@@ -6,14 +6,22 @@ from itertools import combinations
 from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import numpy as np
 import torch
 
 from node.aggregation.methods.custom import CustomMethod
-from node.aggregation.methods.method import Answers, GossipStep, Message, create_accumulator, placeholder
+from node.aggregation.methods.method import (
+    Answers,
+    GossipStep,
+    Message,
+    create_accumulator,
+    padded,
+    placeholder,
+)
 from node.host.checkpoint import read_checkpoint, write_checkpoint
+from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
@@ -68,6 +76,22 @@ def check_contract(
     assert torch.equal(after, again), "a resumed run differs; return its whole state from state_dict"
 
 
+class _Surroundings(NamedTuple):
+    """Made-up positions, and SNRs from 0 to 30 dB that change with the round."""
+
+    device: int
+    neighbours: Iterable[int]
+
+    def link_snrs_db(self, round_: int) -> dict[int, float]:
+        return {
+            other: inf if other == self.device else 10.0 * ((round_ + self.device + other) % 4)
+            for other in self.neighbours
+        }
+
+    def points_m(self, round_: int) -> Floats:
+        return np.random.default_rng(0).uniform(0, 100, (NUM_DEVICES, 3))
+
+
 class _Trial:
     """The methods of all devices. In each round another packet is lost on all links."""
 
@@ -89,11 +113,18 @@ class _Trial:
         declared, *others = (method.declare(NUM_VALUES) for method in self.methods)
         assert all(one == declared for one in others), "message_spec differs between devices"
         assert not (self._has_server and declared.per_neighbour), "a server cannot have per_neighbour=True"
-        self.sends_all = not (declared.num_values or declared.per_neighbour or declared.optional)
+        self.sends_all = not (
+            declared.num_values or declared.per_neighbour or declared.optional or declared.variable
+        )
+        self._is_variable = declared.variable
         self._layout = Layout("float32", declared.num_values or NUM_VALUES, 64, checked=False)
         self._weights: list[dict[int, float]] = [{} for _ in self.methods]
         for a, b in links:
             self._weights[a][b] = self._weights[b][a] = 1 / NUM_DEVICES
+        for device, method in enumerate(self.methods):
+            in_star = range(NUM_DEVICES) if device == 0 else [0]
+            neighbours = in_star if self._has_server else self._weights[device]
+            method.surroundings = _Surroundings(device, neighbours)
 
     def run(self, start: torch.Tensor, rounds: range) -> torch.Tensor:
         """Return the parameters after some rounds, one row for each device."""
@@ -130,14 +161,16 @@ class _Trial:
         layout, method = self._layout, self.methods[step.device]
         # A message of one packet is lost in every third round.
         intact = np.arange(layout.num_packets) != step.round % max(layout.num_packets, 3)
-        arrived = create_accumulator(method, layout, x, step.weights)
+        arrived = create_accumulator(method, layout, x, step.weights, variable=self._is_variable)
+        arrived.clear_()
         for other, weight in step.weights.items():
             if (received := _part_for(step.device, messages[other])) is not None:
                 arrived.of(other).add_(received, weight, intact)
-            if _part_for(other, own) is not None:
+            if (sent := _part_for(other, own)) is not None:
+                arrived.record_length(other, len(sent))
                 arrived.record_delivery(other, intact)
         common = own if isinstance(own, torch.Tensor) else placeholder(x, layout.num_values)
-        method.update_(x, Answers(common, arrived), step)
+        method.update_(x, Answers(padded(common, x, layout.num_values), arrived), step)
 
 
 def _part_for(device: int, message: Message) -> torch.Tensor | None:

@@ -258,6 +258,7 @@ class Averager:
         radio = self.radio
         trained = learned.trained
         if isinstance(method, CustomMethod):
+            method.surroundings = radio
             method.loss = nan if trained is None or trained.loss is None else trained.loss
             if radio.policy and radio.choice:
                 method.decisions = radio.policy.known(radio.choice, radio.row.partners)

@@ -14,6 +14,7 @@ from node.learning.training import Trained
 from node.radio.radio import RadioState
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import is_sampled
+from protocol.experiment.sized import reserve_note
 from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet
 from protocol.theory.caps import Budget
@@ -227,6 +228,7 @@ class Planner:
         exchanges = "an exchange" if number == 1 else f"{number} exchanges"
         return (
             f"{rest:.3g} {unit} of its {total:g} {unit} are left, and {exchanges} may take {cost:.3g} {unit}"
+            + reserve_note(self._experiment)
         )
 
     def _why_cut(self) -> str:

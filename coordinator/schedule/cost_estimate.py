@@ -16,6 +16,7 @@ from coordinator.schedule.pricing.simulation import replay_rounds
 from coordinator.schedule.routes.costs import Cost
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.sized import reserve_note
 from protocol.link.access.medium_access import Turns
 from protocol.link.budgets import max_energy
 from protocol.link.budgets.step_rule import RunningMean, StepRule, bound_shape, round_costs
@@ -153,7 +154,8 @@ def _check_budget_covers_exchange(
             key = " or ".join(f"budget.{key}" for key in (name, f"run_{name}") if key in limited)
             raise BadInput(
                 f"{key}: device {device} has {budget:.3g} {unit}, but one local step and one exchange "
-                f"take about {round_:.3g} {unit}; add at least {missing:.3g} {unit}"
+                f"take about {round_:.3g} {unit}{reserve_note(experiment)}; "
+                f"add at least {missing:.3g} {unit}"
             )
 
 

@@ -44,7 +44,7 @@ from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import clusters_of, learners, num_chosen, num_training
 from protocol.experiment.sections.aggregation import ROBUST_RULES
-from protocol.experiment.sized import with_method, with_sizes
+from protocol.experiment.sized import has_variable_messages, with_method, with_sizes
 from protocol.link.access.medium_access import Access, duty_wait_s
 from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.channel import frame_layout, planned_round_s
@@ -118,8 +118,9 @@ def make_plan(
         costs = price_server(inputs)
         run, aggregation = plan_server(inputs, described.private_steps, costs)
         collided, sustained_s = costs.collided, _sustained_server_round_s(experiment, run, silence_s)
+        always_late = () if has_variable_messages(experiment) else costs.always_late
         unused += unused_update_warnings(
-            experiment, experiment.rounds, costs.always_late, uses_clients=costs.uses_clients
+            experiment, experiment.rounds, always_late, uses_clients=costs.uses_clients
         )
     else:
         first = compared or plan_gossip(inputs)
@@ -356,7 +357,8 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
             f"bounds and no comparison with trees and rings"
         )
     deadline_s = experiment.aggregation.round_deadline_air_s
-    if deadline_s < access.data_turn_s and not experiment.policy.is_active:  # which may shorten frames
+    may_be_shorter = experiment.policy.is_active or has_variable_messages(experiment)
+    if deadline_s < access.data_turn_s and not may_be_shorter:
         yield (
             f"aggregation.round_deadline_air_s = {deadline_s:g}: every frame is late, since its airtime is "
             f"{access.data_turn_s:.4g} s; set a longer deadline"
@@ -370,6 +372,11 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
         yield (
             f"aggregation.method = {short(experiment.aggregation.method)}: the time and energy of this plan "
             f"are upper bounds, since it assumes that the method sends in every round"
+        )
+    if has_variable_messages(experiment):
+        yield (
+            f"aggregation.method = {short(experiment.aggregation.method)}: the bytes, time and energy of "
+            "this plan are upper bounds, since it assumes that every message has the declared maximum length"
         )
     if is_custom(experiment.aggregation.method) and described.method is None:
         yield (

@@ -17,7 +17,7 @@ from node.aggregation.gossip.announcements import AnnouncingGossip
 from node.aggregation.gossip.asynchronous.create import meet_asynchronously
 from node.aggregation.gossip.digital import DigitalExchange
 from node.aggregation.gossip.gossip import Gossip, GossipExchange
-from node.aggregation.gossip.mixers import InPlaceMixer, Mixer
+from node.aggregation.gossip.mixers import InPlaceMixer, Mixer, VariableMixer
 from node.aggregation.gossip.sparse import SparseCodec, SparseMixer
 from node.aggregation.methods.choice import create_method
 from node.aggregation.methods.method import Method, create_accumulator
@@ -51,10 +51,12 @@ from node.radio.radio import RadioState
 from node.radio.real_time_clock import RealTimeClock
 from node.transport.transport import Transport
 from protocol.experiment.participation import server_above
+from protocol.experiment.sized import has_variable_messages
 from protocol.link.buckets import gossip_buckets, needs_buckets, reduces_in_buckets
 from protocol.link.channel import frame_layout
 from protocol.wire.codecs.codec import Chunk, Layout
 from protocol.wire.device_stats import STATS_BITS
+from protocol.wire.frame import Kind
 from protocol.wire.messages.from_coordinator import Start, Welcome
 
 OnConnected: TypeAlias = Callable[[Membership], object]
@@ -270,7 +272,9 @@ class _Builder:
         sizes = DigitalExchange.payload_bytes(layout, adaptive=experiment.training.is_adaptive)
         chunks = gossip_buckets(experiment, layout, self.start.max_degree)
         bucket_bytes = tuple(chunk.layout.payload_bytes for chunk in chunks)
-        peers = self._meet(PartFormat(sizes, layout, self.radio.grid.access.modulations, bucket_bytes))
+        variable_kinds = (Kind.PARAMETERS, Kind.ACK) if has_variable_messages(experiment) else ()
+        modulations = self.radio.grid.access.modulations
+        peers = self._meet(PartFormat(sizes, layout, modulations, bucket_bytes, variable_kinds))
         membership, loop = self._connect(peers)
         return Connected.of(partial(self._digital, peers, loop, chunks, can_gossip), peers, membership)
 
@@ -318,6 +322,8 @@ class _Builder:
             mixer = SparseMixer(arrived, codec, link, self.aggregation)
         elif link.streams and type(method) is WeightedMean:
             mixer = InPlaceMixer(arrived, buckets, self.x, self.aggregation)
+        elif has_variable_messages(experiment):
+            mixer = VariableMixer(arrived, self.x)
         else:
             mixer = Mixer(arrived)
         return DigitalExchange(
@@ -346,7 +352,9 @@ class _Builder:
         method = create_method(self.experiment, self.welcome.device, self.layout, self.x, self.num_statistics)
         if type(method) is WeightedMean and mixes_in_pieces(self.experiment, self.layout, self.x):
             return method, PiecewiseSum(self.layout, self.x)
-        return method, create_accumulator(method, self.layout, self.x, self.radio.row.weights)
+        variable = has_variable_messages(self.experiment)
+        arrived = create_accumulator(method, self.layout, self.x, self.radio.row.weights, variable=variable)
+        return method, arrived
 
     def _meet(self, frames: PartFormat) -> Peers[SyncInbox]:
         """Connect to the neighbours for synchronous rounds, given the format of gossip frames."""

@@ -81,6 +81,9 @@ class WeightedSum:
     def record_delivery(self, device: int, packets: Mask | None) -> None:
         """Ignore which packets of this device count at a neighbour: a sum does not depend on that."""
 
+    def record_length(self, device: int, length: int) -> None:
+        """Ignore how many values this device has sent to a neighbour."""
+
     def add_whole_(self, xj: torch.Tensor, weight: float) -> None:
         """Add all packets of a neighbour; xj must stay unchanged until `mix_`, `total` or `mean`.
 

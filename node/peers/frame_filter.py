@@ -93,6 +93,8 @@ class PartFormat:
     """Modulations allowed for parameters; slots are too short for slower ones. Empty: frames have none."""
     bucket_bytes: tuple[int, ...] = ()
     """Payload bytes of each bucket, if parameters are sent in buckets; these are never retransmitted."""
+    variable_kinds: tuple[Kind, ...] = ()
+    """The kinds of frames that may belong to a message which is shorter than declared."""
 
     @cached_property
     def modulation_numbers(self) -> frozenset[int]:
@@ -148,10 +150,20 @@ class FrameSpec:
             return not header.payload_bytes
         if header.modulation not in (part.modulation_numbers if header.kind is Kind.PARAMETERS else {0}):
             return False
+        layout = part.layout
+        if header.length:
+            if header.kind not in part.variable_kinds:
+                return False
+            if header.kind is Kind.ACK:
+                return 0 < num_bytes <= size
+            if header.length >= layout.num_values:
+                return False
+            layout = layout.first(header.length)
+            size -= part.layout.payload_bytes - layout.payload_bytes
         if header.attempt == 0 or header.kind is not Kind.PARAMETERS:
             return num_bytes == size
         try:
-            parse_selection(frame.payload, part.layout)
+            parse_selection(frame.payload, layout)
         except FrameError:
             return False
         return True

@@ -71,6 +71,7 @@ class Stamp(NamedTuple):
     adaptation: Adaptation = UNADAPTED
     bucket: int = 0
     num_devices: int = 0
+    length: int = 0
 
 
 @dataclass(frozen=True)
@@ -241,6 +242,7 @@ class Peers(Generic[InboxT_co]):
             adaptation=stamp.adaptation,
             bucket=stamp.bucket,
             num_devices=stamp.num_devices,
+            length=stamp.length,
         )
 
     def _send(self, devices: Iterable[int], header: Header, outgoing: SendBuffer) -> list[int]:

@@ -5,7 +5,7 @@ A frame carries one vector. Links cut the frames of a large model into buckets; 
 # See docs/decisions/0140-large-models-pass-in-buckets.md
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import NamedTuple
 
@@ -55,6 +55,15 @@ class Bucket(FrameFormat):
     def num_bytes(self) -> int:
         """The size of its payload, with the side information."""
         return self.side_bytes + self.layout.payload_bytes
+
+    def shortened(self, length: int) -> "Bucket":
+        """Return the bucket of a message with so many values. Only a frame of one bucket can be shortened."""
+        if length == self.layout.num_values:
+            return self
+        layout = self.layout.first(length)
+        return replace(
+            self, layout=layout, length=length, values=slice(0, length), num_packets=layout.num_packets
+        )
 
 
 def cut_frame(frame: FrameFormat, chunks: Sequence[Chunk] = (), *, pool: int = 0) -> list[Bucket]:
@@ -182,3 +191,10 @@ class ReceivedAttempt(NamedTuple):
     def packets(self) -> Counts | slice:
         """The indices of its packets within the frame."""
         return slice(None) if self.selection is None else self.selection.packets
+
+
+def resized(packets: Mask, num_packets: int, *, fill: bool = False) -> Mask:
+    """Return a mask of one message for the packets of another, which may be shorter or longer."""
+    found = np.full(num_packets, fill)
+    found[: len(packets)] = packets[:num_packets]
+    return found

@@ -111,8 +111,11 @@ class Link(ABC):
     def pack_each(self, codec: Codec, values: Mapping[int, torch.Tensor], bucket: Bucket) -> Encoded:
         """Encode other values for each receiver."""
         outgoing = dict(zip(values, self._take_buffers(bucket, len(values)), strict=True))
-        for device, buffer in outgoing.items():
-            codec.encode(values[device], bucket, buffer.payload[bucket.side_bytes :], device)
+        for device, some in values.items():
+            own = bucket.shortened(len(some))
+            if own.length:
+                [outgoing[device]] = self._take_buffers(own, 1)
+            codec.encode(some, own, outgoing[device].payload[bucket.side_bytes :], device)
         return Encoded(outgoing, None)
 
     def forward(self, inbound: Inbound, bucket: Bucket) -> SendBuffer:
@@ -272,6 +275,8 @@ class Link(ABC):
 
     def _take_buffers(self, bucket: Bucket, number: int) -> list[SendBuffer]:
         """Return free buffers for a bucket. A stream retransmits nothing, so all its frames share a pool."""
+        if bucket.length:  # a pool for each length would grow without limit
+            return [SendBuffer(np.zeros(bucket.num_bytes, dtype=np.uint8)) for _ in range(number)]
         key = (0 if self.streams else bucket.pool, bucket.num_bytes)
         if key not in self._pools:
             self._pools[key] = self.peers.buffer_pool(bucket.num_bytes)

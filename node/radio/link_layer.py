@@ -263,7 +263,10 @@ class LinkLayer(Link):
         if not frame.is_void:
             if number == 0:
                 inbound.payload = frame.payload
-            return ReceivedAttempt.of(frame, whole)
+                if frame.header.length:
+                    inbound.bucket = whole.shortened(frame.header.length)
+                    receiving.intact = receiving.intact[: inbound.bucket.num_packets]
+            return ReceivedAttempt.of(frame, inbound.bucket)
         if frame.is_silent:
             inbound.is_silent = True
             inbound.is_open = False
@@ -330,17 +333,21 @@ class LinkLayer(Link):
         access = self._phy.grid.access
         receiving = inbound.receiving
         device = inbound.device
-        if not self.radio.can_send_until(start_air_s + access.ack_turn_s):
+        length = inbound.bucket.length
+        ack_s = access.ack_airtime_s(inbound.bucket.num_packets) if length else access.ack_turn_s
+        if not self.radio.can_send_until(start_air_s + ack_s):
             stamp = Stamp(start_air_s, inbound.bucket.part, receiving.attempt)
             self.peers.send_void((device,), Kind.ACK, stamp)
             return inbound.arrival_air_s
         bitmap = SendBuffer(np.packbits(receiving.intact))
         part = inbound.bucket.part
         final = not inbound.is_open
-        stamp = Stamp(start_air_s, part, receiving.attempt, final=final, unread=inbound.has_unread)
+        stamp = Stamp(
+            start_air_s, part, receiving.attempt, final=final, unread=inbound.has_unread, length=length
+        )
         if self.peers.send((device,), Kind.ACK, bitmap, stamp):
-            self.radio.ledger.transmit((device,), access.ack_turn_s, start_air_s=start_air_s)
-        return start_air_s + access.ack_turn_s
+            self.radio.ledger.transmit((device,), ack_s, start_air_s=start_air_s)
+        return start_air_s + ack_s
 
     def _presume_ack(self, device: int, frame_format: FrameFormat) -> None:
         """Count all packets for a neighbour as acknowledged, if its queue has accepted them."""
@@ -365,13 +372,16 @@ class LinkLayer(Link):
         if frame.is_void:
             sending.cancel_retransmission(device)  # it received nothing in this attempt
             return
-        arrival_air_s = frame.header.air_s + self._phy.grid.access.ack_turn_s
-        got = np.unpackbits(frame.payload, count=outbound.bucket.layout.num_packets).view(np.bool_)
+        access = self._phy.grid.access
+        bucket = outbound.bucket
+        ack_s = access.ack_airtime_s(bucket.num_packets) if bucket.length else access.ack_turn_s
+        arrival_air_s = frame.header.air_s + ack_s
+        got = np.unpackbits(frame.payload, count=bucket.layout.num_packets).view(np.bool_)
         final = bool(frame.header.flags & FLAG_FINAL) or bool(got.all())
         sending.record_ack(device, got, final=final, air_s=arrival_air_s)
         if frame.header.flags & FLAG_UNREAD:
             outbound.unread.add(device)
-        self.radio.ledger.receive(device, self._phy.grid.access.ack_turn_s)
+        self.radio.ledger.receive(device, ack_s)
         turn = outbound.turns[device]  # retransmissions in this turn have to wait for the ACK
         self._free_air_s[turn] = max(self._free_air_s[turn], arrival_air_s)
         self.end_air_s = max(self.end_air_s, arrival_air_s)

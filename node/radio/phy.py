@@ -39,6 +39,8 @@ class FrameFormat:
     part: int
     layout: Layout
     side_bits: int = 0
+    length: int = 0
+    """The values of a message that is shorter than declared; 0 for any other."""
 
     @cached_property
     def side_bytes(self) -> int:
@@ -56,7 +58,7 @@ class FrameFormat:
 
     def subset(self, layout: Layout) -> "FrameFormat":
         """Return the format of a retransmission of some packets, whose bitmap is the side information."""
-        return FrameFormat(self.part, layout, side_bits=self.layout.num_packets)
+        return FrameFormat(self.part, layout, side_bits=self.layout.num_packets, length=self.length)
 
 
 class Transmission(NamedTuple):
@@ -148,6 +150,7 @@ class Phy:
             modulation,
             transmission.waives_ack,
             adaptation=adaptation,
+            length=frame_format.length,
         )
         reached = self._peers.send(receivers, Kind.PARAMETERS, transmission.outgoing, stamp)
         if reached and passage:
@@ -173,7 +176,8 @@ class Phy:
         key = TransmissionKey(header.round, sender, slot, turn, header.attempt, modulation, header.part)
         reception = frame_format.without_errors
         if self.grid.access.uplink is None:  # the downlink of over-the-air FedAvg is taken as error-free
-            reception = self._receptions.of(key, frame_format.layout, self._access(tuning), tuning.snr_db)
+            draw = self._receptions.draw if frame_format.length else self._receptions.of
+            reception = draw(key, frame_format.layout, self._access(tuning), tuning.snr_db)
         airtime_s = header.adaptation.airtime_s or self._airtime_s(frame_format, modulation, tuning)
         arrival_air_s, acks_s = header.air_s + airtime_s, 0.0
         if self.radio.medium is not None:

@@ -18,6 +18,7 @@ from node.radio.upcoming_links import UpcomingLinks
 from protocol.arrays import Floats
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import SERVER
 from protocol.experiment.sections.radio import Modulation
 from protocol.link.access.contention import Medium
 from protocol.link.access.medium_access import (
@@ -371,6 +372,25 @@ class RadioState:
     def snrs_db(self, round_: int) -> dict[int, float]:
         """Return the SNR of each neighbour's signal in a round: Es/N0, fading included [dB]."""
         return {device: link.round_snr_db(round_, device) for device, link in self.links.items()}
+
+    def link_snrs_db(self, round_: int) -> dict[int, float]:
+        """Return the SINR with which this device's frames arrive in a round, or a server's uplinks [dB]."""
+        me = self._device
+        if not (self._experiment.aggregation.num_servers and me == SERVER):
+            return {device: self._sinr_db(round_, me, device, self.tuning) for device in self.row.shares}
+        found = {SERVER: inf}
+        for client in self.links:
+            tuning = UNTUNED
+            if self.policy and self.policy.decided:
+                tuning = self.policy.limits.tuning(client, self.policy.decided.of(client))
+            found[client] = self._sinr_db(round_, client, me, tuning)
+        return found
+
+    def _sinr_db(self, round_: int, sender: int, receiver: int, tuning: Tuning) -> float:
+        if self.config.kind == "ideal" or not self.config.has_snr:
+            return inf
+        link = self.links[receiver if sender == self._device else sender]
+        return link.round_snr_db(round_, sender) + tuning.snr_db
 
     def points_m(self, round_: int) -> Floats:
         """Return the positions and heights of all devices in a round [m], shape (num_devices, 3)."""

@@ -51,21 +51,22 @@ class Receptions:
         gain_db: change of its SNR by the power and the band that its sender has chosen.
         """
         if gain_db:
-            return self._draw(key, layout, access, gain_db)
+            return self.draw(key, layout, access, gain_db)
         # The packets of a retransmission and an adaptive rate are not known in advance.
         if key.attempt or len(access.modulations) > 1 or not self._links[key.sender].is_steady:
-            return self._draw(key, layout, access)
+            return self.draw(key, layout, access)
         drawn = self._ahead.get((key.sender, key.part))
         if not (drawn and drawn.access is access and drawn.layout is layout and key in drawn.receptions):
             num_rounds = max(
                 1, min(MAX_ROUNDS, MAX_PACKETS // layout.num_packets, self._num_rounds - key.round)
             )
             keys = [key._replace(round=key.round + later) for later in range(num_rounds)]
-            drawn = _Drawn(access, layout, {one: self._draw(one, layout, access) for one in keys})
+            drawn = _Drawn(access, layout, {one: self.draw(one, layout, access) for one in keys})
             self._ahead[key.sender, key.part] = drawn
         return drawn.receptions.pop(key)
 
-    def _draw(self, key: TransmissionKey, layout: Layout, access: Access, gain_db: float = 0.0) -> Reception:
+    def draw(self, key: TransmissionKey, layout: Layout, access: Access, gain_db: float = 0.0) -> Reception:
+        """Return the same without drawing ahead, for a transmission that later rounds will not repeat."""
         if (delivery := self._links[key.sender].delivery) is not None:
             return replay_channel(layout, delivery, key, seed=self._seed, receiver=self._receiver)
         snr = self._links[key.sender].compact_snr(key, layout, access)

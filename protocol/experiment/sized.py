@@ -59,3 +59,14 @@ def message_size(experiment: Experiment) -> int | None:
     """Return the numbers in a message of a custom method; None unless it has declared a shape of its own."""
     declared = method_of(experiment)
     return declared.num_values if declared else None
+
+
+def has_variable_messages(experiment: Experiment) -> bool:
+    """Say whether a custom method has declared that it chooses the length of each message."""
+    declared = method_of(experiment)
+    return declared is not None and declared.variable
+
+
+def reserve_note(experiment: Experiment) -> str:
+    """Return the words that follow the cost of an exchange in a message, if it may really be lower."""
+    return " at the declared maximum length of a message" if has_variable_messages(experiment) else ""

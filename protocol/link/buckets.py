@@ -7,6 +7,7 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.compression import has_compressed_tree
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.runtime import BUCKET_BYTES
+from protocol.experiment.sized import has_variable_messages
 from protocol.wire.codecs.codec import Chunk, Layout
 
 MAX_BUCKETS_IN_FLIGHT = 4
@@ -29,7 +30,7 @@ def bucket_bytes_of(experiment: Experiment) -> int:
 
 
 def needs_link_layer(experiment: Experiment) -> bool:
-    """Say whether uncompressed frames may be damaged, late, tuned, acknowledged or carry statistics."""
+    """Say whether plain frames may be damaged, late, tuned, short, acknowledged or carry statistics."""
     aggregation = experiment.aggregation
     return (
         experiment.radio.kind != "ideal"
@@ -37,6 +38,7 @@ def needs_link_layer(experiment: Experiment) -> bool:
         or bool(experiment.budget.limited)
         or experiment.policy.is_active
         or aggregation.method_spec.sends_shares
+        or has_variable_messages(experiment)
         or experiment.training.is_adaptive
     )
 

@@ -29,13 +29,16 @@ HEADER_BYTES = _FIELDS.size + _CRC.size
 _ADAPTATION = struct.Struct("<dddB")
 _BUCKET = struct.Struct("<I")
 _COUNT = struct.Struct("<H")
+_LENGTH = struct.Struct("<Q")
 _EXTENSIONS = {
-    a * _ADAPTATION.size + c * _COUNT.size + b * _BUCKET.size: (a, c, b)
-    for a, c, b in product((False, True), repeat=3)
+    a * _ADAPTATION.size + c * _COUNT.size + b * _BUCKET.size + n * _LENGTH.size: (a, c, b, n)
+    for a, c, b, n in product((False, True), repeat=4)
+    if not (b and n)
 }
-"""Whether a header has an `Adaptation`, a number of devices and a bucket number, by its further bytes."""
+"""Whether a header has an `Adaptation`, a number of devices, and a bucket number or a length, by its further
+bytes. The sizes of the extensions have distinct sums."""
 MAX_HEADER_BYTES = 96
-"""Room that transports keep for a header with all three."""
+"""Room that transports keep for the longest header."""
 
 MODULATION_NUMBER: dict[Modulation, int] = {
     "bpsk": 1,
@@ -122,7 +125,8 @@ class Header(NamedTuple):
     `correction_epoch`: how often corrections have begun anew. `part`: number of the frame within the round,
     since a round may need several; an ACK has the part of its frame. `modulation`: a MODULATION_NUMBER for
     parameters, otherwise 0. `bucket`: number of the payload among the buckets of a large frame.
-    `num_devices`: those of which a bucket is the mean. These two extend the header unless they are 0.
+    `num_devices`: those of which a bucket is the mean. `length`: the values of a message that is shorter
+    than declared, also in its retransmissions and ACKs. These three extend the header unless they are 0.
     """
 
     kind: Kind
@@ -143,6 +147,7 @@ class Header(NamedTuple):
     adaptation: Adaptation = UNADAPTED
     bucket: int = 0
     num_devices: int = 0
+    length: int = 0
 
     def pack(self) -> bytes:
         """Return the header as bytes, its own CRC-32 last."""
@@ -171,6 +176,8 @@ class Header(NamedTuple):
             fields += _COUNT.pack(self.num_devices)
         if self.bucket:
             fields += _BUCKET.pack(self.bucket)
+        if self.length:
+            fields += _LENGTH.pack(self.length)
         return fields + _CRC.pack(zlib.crc32(fields))
 
 
@@ -193,7 +200,7 @@ def unpack(data: bytes | memoryview) -> Header:
         raise FrameError(f"unknown modulation {modulation}")
     if not 0 <= air_s < inf:
         raise FrameError("air_s is not a time")
-    is_adapted, has_count, has_bucket = extensions
+    is_adapted, has_count, has_bucket, has_length = extensions
     adaptation = _unpack_adaptation(data) if is_adapted else UNADAPTED
     return Header(
         _KIND_OF[kind],
@@ -214,6 +221,7 @@ def unpack(data: bytes | memoryview) -> Header:
         adaptation,
         _BUCKET.unpack_from(data, -_CRC.size - _BUCKET.size)[0] if has_bucket else 0,
         _COUNT.unpack_from(data, _FIELDS.size + is_adapted * _ADAPTATION.size)[0] if has_count else 0,
+        _LENGTH.unpack_from(data, -_CRC.size - _LENGTH.size)[0] if has_length else 0,
     )
 
 

@@ -6,6 +6,7 @@ The seed sets the order in which frames arrive; control messages arrive at once.
 import tempfile
 from collections import defaultdict, deque
 from contextlib import contextmanager, nullcontext
+from copy import deepcopy
 from dataclasses import dataclass, field
 from math import fsum
 from pathlib import Path
@@ -27,6 +28,7 @@ from node.workloads.data.datasets import forget_data
 from protocol.errors import RunError
 from protocol.experiment.cycles import needs_flops
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.overrides import with_overrides
 from protocol.wire.messages.base import pack
 from protocol.wire.messages.from_coordinator import (
     Bye,
@@ -223,6 +225,8 @@ SMALL = {
 }
 NUM_VALUES = 8 * 4 + 4 + 2 * 4 + 4 * 3 + 3
 """Parameters of that model."""
+seen = {}
+"""For what custom components observe. Devices load the module of a test anew, so they cannot write to it."""
 
 
 def experiment_of(**changes):
@@ -232,6 +236,11 @@ def experiment_of(**changes):
         for key, change in changes.items()
     }
     return Experiment.model_validate(SMALL | sections)
+
+
+def with_settings(*settings):
+    """Return a small experiment with settings as `--set` takes them."""
+    return with_overrides(deepcopy(SMALL), settings, source="test")
 
 
 def scripted(*, devices=3, local_steps=2, **sections):

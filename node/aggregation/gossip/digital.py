@@ -20,7 +20,7 @@ import torch
 from node.aggregation.gossip.mixers import Mixer
 from node.host.checkpoint import State
 from node.host.stopwatch import Stopwatch
-from node.radio.buckets import Bucket, Encoded, Inbound, Outbound
+from node.radio.buckets import Bucket, Encoded, Inbound, Outbound, resized
 from node.radio.codecs.codec import Codec
 from node.radio.link import Link
 from node.radio.radio import SlotTiming
@@ -164,8 +164,9 @@ class DigitalExchange:
         if cycles := self._current_cost().cycles:
             self._radio.charge_coding(cycles)
         first = self._pack(self._buckets[0])
-        self._first_decoded = first.xhat
-        return Encoded(first.outgoing, self._mixer.begin(own, round_, first.xhat))
+        decoded = self._mixer.begin(own, round_, first.xhat)
+        self._first_decoded = decoded if self._mixer.has_lengths else first.xhat
+        return Encoded(first.outgoing, decoded)
 
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
         """Send the first bucket, and listen for those of the neighbours."""
@@ -240,6 +241,8 @@ class DigitalExchange:
         """Encode a bucket of this step's messages, with the statistics if frames carry any."""
         if self._messages is None:
             values = self._own[bucket.values]
+            if self._mixer.has_lengths:
+                bucket = bucket.shortened(len(values))
             receivers = self._radio.row.shares
             encoded = self._link.pack(self.codec, values, bucket, receivers, decodes=True, in_place=True)
         else:
@@ -270,7 +273,10 @@ class DigitalExchange:
         start_air_s = inf if row.shares else now_air_s
         for outgoing, devices in encoded.receivers().items():
             turns = {device: 0 if is_broadcast else self._grid.turns[device] for device in devices}
-            outbound = link.send(bucket, outgoing, turns, ready_air_s=now_air_s)
+            sent = bucket
+            if self._mixer.has_lengths:
+                sent = bucket.shortened(len(self._messages[devices[0]] if self._messages else self._own))
+            outbound = link.send(sent, outgoing, turns, ready_air_s=now_air_s)
             outbounds |= dict.fromkeys(devices, outbound)
             start_air_s = min(start_air_s, outbound.start_air_s)
         if self._messages is not None:
@@ -315,6 +321,8 @@ class DigitalExchange:
         shares_epoch = inbound.header.correction_epoch == self._peers.epoch.number
         is_usable = shares_epoch or not self._mixer.needs_common_epoch
         delivered = outbound.sending.got(device) if outbound else None
+        if outbound and self._mixer.has_lengths:
+            self._mixer.arrived.record_length(device, outbound.bucket.layout.num_values)
         if inbound.is_silent or device not in weights:
             if is_usable:
                 self._mixer.arrived.record_delivery(device, delivered)
@@ -324,6 +332,8 @@ class DigitalExchange:
             self._link.record_missing(device, is_late=self._is_late(inbound, outbound))
             return
         counted = inbound.intact if is_usable else np.zeros_like(inbound.intact)
+        if not is_usable and delivered is not None:
+            delivered = np.zeros_like(delivered)
         if self._acknowledged:
             counted = self._agree_on_packets(
                 inbound, counted, delivered, is_mutual=is_symmetric or not is_usable
@@ -350,7 +360,11 @@ class DigitalExchange:
             delivered: This device's packets that the neighbour has acknowledged; None without an ACK.
             is_mutual: Whether a packet counts only if it has arrived in both directions.
         """
-        if is_mutual and delivered is not None:
+        if is_mutual and delivered is not None and self._mixer.has_lengths:
+            # A packet that only one end has sent has no counterpart whose loss it could share.
+            counted = received & resized(delivered, len(received), fill=True)
+            delivered = delivered & resized(received, len(delivered), fill=True)
+        elif is_mutual and delivered is not None:
             counted = self.codec.mixable(inbound, received & delivered)
             delivered = counted
         else:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import torch
 
+from node.aggregation.methods.method import padded
 from node.aggregation.mixing import WeightedSum, mixing_step
 from node.radio.buckets import Bucket, Inbound
 from protocol.experiment.sections.aggregation import Aggregation
@@ -15,6 +16,8 @@ class Mixer:
 
     needs_common_epoch = True
     """Whether a neighbour counts only if both ends have reset their corrections equally often."""
+    has_lengths = False
+    """Whether a message may be shorter than declared."""
 
     def __init__(self, arrived: WeightedSum) -> None:
         self.arrived = arrived
@@ -52,6 +55,21 @@ class Mixer:
             self._decoded[bucket.values] = decoded
             if bucket.number == bucket.num_buckets - 1:
                 self._decoded = None  # it must not outlast the gossip step
+
+
+class VariableMixer(Mixer):
+    """Collects messages whose senders choose their lengths."""
+
+    has_lengths = True
+
+    def __init__(self, arrived: WeightedSum, x: torch.Tensor) -> None:
+        super().__init__(arrived)
+        self._x = x
+
+    def begin(self, message: torch.Tensor, round_: int, first: torch.Tensor | None) -> torch.Tensor:
+        """Start a gossip step, and return this device's decoded message in the declared length."""
+        self.arrived.clear_()
+        return padded(message if first is None else first, self._x, len(self.arrived.s))
 
 
 class InPlaceMixer(Mixer):

@@ -8,7 +8,7 @@ from typing import Any
 
 import torch
 
-from node.aggregation.methods.method import Answers, GossipStep, Message, MessageSpec, Method
+from node.aggregation.methods.method import Answers, GossipStep, Message, MessageSpec, Method, Surroundings
 from node.learning.model.flat_model import FlatModel
 from protocol.components.loader import call, short
 from protocol.errors import BadInput
@@ -59,6 +59,7 @@ class CustomMethod(Method):
         if not hasattr(own, "tensor_shapes"):  # a method may have its own use for the name
             vars(own)["tensor_shapes"] = shapes_of(experiment)
         self.loss = nan
+        self.surroundings: Surroundings | None = None
         self.decisions: Mapping[int, Mapping[str, float]] = {}
         self._declared: tuple[MessageSpec, tuple[int, ...]] | None = None
 
@@ -70,6 +71,7 @@ class CustomMethod(Method):
             num_vectors=-(-prod(shape) // num_values),
             per_neighbour=bool(spec.per_neighbour),
             optional=bool(spec.optional),
+            variable=bool(spec.variable),
             reads_each=bool(self.reads_each),
         )
 
@@ -96,10 +98,11 @@ class CustomMethod(Method):
         """Return its message as one vector, as one for each receiver, or None."""
         spec, shape = self._spec(len(x))
         message = self._own.message(x, self._informed(step))
-        if message is None and spec.optional:
+        if _is_silence(message, spec) and spec.optional:
             return None
+        flatten = self._short_vector if spec.variable else self._vector
         if not spec.per_neighbour:
-            return self._vector(x, message, shape, "its message")
+            return flatten(x, message, shape, "its message")
         when = f"{self._where}: in round {step.round}, device {step.device}"
         if not isinstance(message, Mapping):
             raise BadInput(
@@ -111,12 +114,12 @@ class CustomMethod(Method):
                 f"{when} has a message for {strangers[0]!r}; its receivers in step.shares are "
                 f"{', '.join(map(str, step.shares)) or 'none'}"
             )
-        receivers = [device for device in step.shares if message.get(device) is not None]
+        receivers = [device for device in step.shares if not _is_silence(message.get(device), spec)]
         if not spec.optional and (missing := step.shares.keys() - set(receivers)):
             raise BadInput(
                 f"{when} has no message for device {min(missing)}; add one, or declare optional=True"
             )
-        return {d: self._vector(x, message[d], shape, f"its message for device {d}") for d in receivers}
+        return {d: flatten(x, message[d], shape, f"its message for device {d}") for d in receivers}
 
     def update_(self, x: torch.Tensor, answers: Answers, step: GossipStep) -> None:
         """Let it change x."""
@@ -129,7 +132,13 @@ class CustomMethod(Method):
             )
 
     def _informed(self, step: GossipStep) -> GossipStep:
-        return replace(step, experiment=self._experiment, loss=self.loss, decisions=self.decisions)
+        return replace(
+            step,
+            experiment=self._experiment,
+            loss=self.loss,
+            decisions=self.decisions,
+            surroundings=self.surroundings,
+        )
 
     def _spec(self, num_values: int) -> tuple[MessageSpec, tuple[int, ...]]:
         """Return its declaration and the shape of a message; it is asked once."""
@@ -155,5 +164,26 @@ class CustomMethod(Method):
         if not isinstance(tensor, torch.Tensor) or tensor.shape != shape:
             found = tuple(tensor.shape) if isinstance(tensor, torch.Tensor) else type(tensor).__name__
             hint = "" if what == "its bias" else ", or declare what it sends in message_spec"
+            if hint and isinstance(tensor, torch.Tensor) and tensor.numel() < prod(shape):
+                hint += ", with variable=True if lengths differ"
             raise BadInput(f"{self._where}: {what} is {found}; expected a tensor of shape {shape}{hint}")
         return tensor if tensor is x else tensor.detach().to(x).contiguous().view(-1)
+
+    def _short_vector(
+        self, x: torch.Tensor, tensor: object, shape: tuple[int, ...], what: str
+    ) -> torch.Tensor:
+        """Return the first values or rows of this shape as a vector beside x; raises BadInput."""
+        if not isinstance(tensor, torch.Tensor):
+            return self._vector(x, tensor, shape, what)
+        if not tensor.numel():
+            raise BadInput(f"{self._where}: {what} is empty; send a value, or declare optional=True")
+        if tensor.numel() > prod(shape) or (tensor.ndim > 1 and tensor.shape[1:] != shape[1:]):
+            raise BadInput(
+                f"{self._where}: {what} is {tuple(tensor.shape)}; expected at most the declared {shape}, as "
+                "a vector or with fewer rows; declare the longest message in message_spec"
+            )
+        return self._vector(x, tensor, tuple(tensor.shape), what)
+
+
+def _is_silence(message: object, spec: MessageSpec) -> bool:
+    return message is None or (spec.variable and isinstance(message, torch.Tensor) and not message.numel())

@@ -7,12 +7,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import nan
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 import torch
 
-from node.aggregation.heard import Heard, NeighbourMessages
+from node.aggregation.heard import Heard, NeighbourMessages, VariableMessages
 from node.aggregation.mixing import WeightedSum
+from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.wire.codecs.codec import Layout
@@ -35,6 +36,20 @@ class MessageSpec:
     `radio.cast = "unicast"`."""
     optional: bool = False
     """Whether `message` may return `None`, or leave out neighbours. A silent device still receives."""
+    variable: bool = False
+    """Whether a message may be shorter than `shape`: a vector with fewer values, or a tensor with fewer rows.
+    Only what is sent costs airtime and energy, and receivers find its number of values in `Heard.length`.
+    Slots, budgets and plans assume `shape`."""
+
+
+class Surroundings(Protocol):
+    """What the radio of a device tells a custom method. It is computed only if the method asks."""
+
+    def link_snrs_db(self, round_: int) -> Mapping[int, float]:
+        """Return `GossipStep.snr_db`."""
+
+    def points_m(self, round_: int) -> Floats:
+        """Return the positions and heights of all devices, shape (num_devices, 3)."""
 
 
 @dataclass(frozen=True)
@@ -61,6 +76,23 @@ class GossipStep:
     """For a custom method: by device, the fields and `values` of the policy's `Decision`, as in
     `decisions[step.device]["bits"]`. A server has those of all devices, and a client its own. In gossip a
     device also has those of its neighbours, unless the policy reads private values."""
+    surroundings: Surroundings | None = field(default=None, repr=False, compare=False)
+
+    @property
+    def snr_db(self) -> Mapping[int, float]:
+        """For a custom method: by receiver, the SNR (Es/N0) of this device's signal in this round, in dB.
+
+        It includes fading, interference, and the power and band of a policy, and is infinite on links without
+        an SNR. A server has the SNR of each client's uplink, and infinity for its own update.
+        """
+        assert self.surroundings is not None
+        return self.surroundings.link_snrs_db(self.round)
+
+    @property
+    def positions_m(self) -> Floats:
+        """For a custom method: the position of each device in metres, shape (num_devices, 2)."""
+        assert self.surroundings is not None
+        return self.surroundings.points_m(self.round)[:, :2].copy()
 
 
 class MethodInputs(NamedTuple):
@@ -83,7 +115,8 @@ class Answers:
     def __init__(self, own: torch.Tensor, arrived: WeightedSum) -> None:
         self.own = own
         """This device's message as its neighbours decode it. If it has sent no common message, and on a
-        server, this is the parameters, or zeros if messages have another shape."""
+        server, this is the parameters, or zeros if messages have another shape. These also fill up a short
+        message."""
         self._arrived = arrived
 
     def neighbours(self) -> list[Heard]:
@@ -193,8 +226,15 @@ def placeholder(x: torch.Tensor, num_values: int) -> torch.Tensor:
     return x if len(x) == num_values else x.new_zeros(num_values)
 
 
+def padded(message: torch.Tensor, x: torch.Tensor, num_values: int) -> torch.Tensor:
+    """Return a device's own message, filled up to so many values with those of its `placeholder`."""
+    return torch.cat((message, placeholder(x, num_values)[len(message) :]))
+
+
 def create_accumulator(
-    method: Method, layout: Layout, x: torch.Tensor, weights: Mapping[int, float]
+    method: Method, layout: Layout, x: torch.Tensor, weights: Mapping[int, float], *, variable: bool = False
 ) -> WeightedSum:
     """Return the accumulator that a method needs: a vector for each neighbour, or their sum."""
+    if variable:
+        return VariableMessages(layout, x, weights)
     return NeighbourMessages(layout, x, weights) if method.reads_each else WeightedSum(layout, x)

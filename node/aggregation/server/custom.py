@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 import numpy as np
 import torch
 
+from node.aggregation.heard import NeighbourMessages
 from node.aggregation.methods.custom import CustomMethod
 from node.aggregation.methods.method import Answers, GossipStep, create_accumulator, placeholder
 from node.aggregation.mixing import mixing_step
@@ -18,6 +19,7 @@ from node.aggregation.server.phases import Round, RoundPhase, Route
 from node.host.checkpoint import State
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
+from protocol.experiment.sized import has_variable_messages
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.frame import Kind
 
@@ -85,7 +87,8 @@ class CustomModel(GlobalModel):
     ) -> None:
         """layout: of a message. x: the global model. weights: of all devices."""
         super().__init__(experiment, layout, x, weights=weights, num_parameters=len(x), num_statistics=0)
-        self._rule, self._arrived = method, create_accumulator(method, layout, x, {})
+        self._rule = method
+        self._arrived = create_accumulator(method, layout, x, {}, variable=has_variable_messages(experiment))
         self._own = placeholder(x, layout.num_values)
 
     def fallback(self, device: int) -> torch.Tensor:
@@ -96,7 +99,7 @@ class CustomModel(GlobalModel):
     def step_(self, round_: int) -> None:
         """Let the method update the model, also if no message has arrived."""
         arrived = self._arrived
-        if self._rule.reads_each:
+        if isinstance(arrived, NeighbourMessages):
             for device in self._shares:
                 arrived.of(device).s.div_(self._weights[device])
         elif self._shares:

@@ -180,7 +180,10 @@ class RoundPhase(ABC):
         """
         link = self._link
         sent: list[Outbound] = []
-        for bucket in self.buckets:
+        buckets = self.buckets
+        if len(vector) < self.layout.num_values:
+            buckets = [buckets[0].shortened(len(vector))]
+        for bucket in buckets:
             turns = yield from link.await_credit(bucket, turns, is_wanted, round_.ready_air_s)
             if not turns:
                 break

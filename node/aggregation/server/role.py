@@ -18,6 +18,7 @@ from node.host.pieces import in_pieces
 from node.peers.frame_filter import PartFormat
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
+from protocol.experiment.sized import has_variable_messages
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.frame import Kind
 
@@ -136,7 +137,9 @@ class Role(Aggregator):
                 if other.part == phase.part:  # the opposite direction adds its ACKs
                     sizes.update(other.expected_bytes)
             modulations = link.radio.grid.access.modulations
+            of_uplink = Kind.ACK if phase.is_downlink else Kind.PARAMETERS
+            variable_kinds = (of_uplink,) if has_variable_messages(self._experiment) else ()
             formats[phase.part] = PartFormat(
-                sizes, phase.layout, modulations, link.bucket_bytes(phase.buckets)
+                sizes, phase.layout, modulations, link.bucket_bytes(phase.buckets), variable_kinds
             )
         return formats

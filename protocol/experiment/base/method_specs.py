@@ -120,6 +120,7 @@ class DeclaredMethod(BaseModel, frozen=True, extra="forbid"):
     """The same in vectors of the model's size, rounded up."""
     per_neighbour: bool = False
     optional: bool = False
+    variable: bool = False
     reads_each: bool = True
 
     @property
@@ -130,12 +131,12 @@ class DeclaredMethod(BaseModel, frozen=True, extra="forbid"):
         each += 3 * self.per_neighbour  # a message, and two send buffers
         is_irregular = self.per_neighbour or self.optional
         needs = {
-            T.PACKETS: self.reads_each,  # an analog receiver gets only the sum
+            T.PACKETS: self.reads_each and not self.variable,  # an analog receiver gets only the sum
             T.GOSSIP: self.per_neighbour,
             T.OWN_FRAMES: self.per_neighbour,
             T.SAME_ROUND: is_irregular,
         }
-        breaks = {T.MEMORIES: is_irregular, T.ALL_SEND: self.optional}
+        breaks = {T.MEMORIES: is_irregular, T.ALL_SEND: self.optional, T.FIXED_LENGTH: self.variable}
         return MethodSpec(
             num_vectors=self.num_vectors,
             state_vectors=(self.num_vectors * common, self.num_vectors * each),

@@ -296,10 +296,16 @@ PARTS: tuple[Part, ...] = (
     *_rows("aggregation.method", METHOD_SPECS, "mixing").values(),
     Part("aggregation.rule = weighted_mean"),
     Part(f"{IS_ROBUST}|custom", "weighted_mean", needs=(T.MIXING,), breaks=(T.KEEPS_MEAN, T.PLAIN_MEAN)),
+    # Only the declaration of a custom method breaks this trait.
+    Part("radio.kind = analog", "digital", needs=(T.FIXED_LENGTH,)),
+    Part("radio.access = aloha|csma", "tdma", needs=(T.FIXED_LENGTH,), only=_is_on_air),
+    Part(_FEEDBACK, "float32", needs=(T.FIXED_LENGTH,)),
+    Part("transport.bucket_bytes", needs=(T.FIXED_LENGTH,)),
+    Part("aggregation.staleness_rounds", "0", needs=(T.FIXED_LENGTH,)),
     # Attacks; false labels are only other data
     Part(
         f"attack.kind = {'|'.join(STRENGTHS)}",
-        needs=(T.OWN_MESSAGES, T.ATTACKABLE),
+        needs=(T.OWN_MESSAGES, T.ATTACKABLE, T.FIXED_LENGTH),
         breaks=(T.KEEPS_MEAN, T.PLAIN_MEAN),
         remedy="leave out attack",
     ),
@@ -620,7 +626,7 @@ def is_possible(part: Part, experiment: UncheckedExperiment) -> bool:
 
 def find_unmet_declarations(experiment: UncheckedExperiment, declared: DeclaredMethod) -> Iterator[str]:
     """Yield a message for each setting of a valid experiment that rules out what its custom method sends."""
-    needs_more = declared.reads_each and experiment.radio.kind == "analog"
+    needs_more = declared.reads_each and not declared.variable and experiment.radio.kind == "analog"
     instead = "a class with reads_each = False" if needs_more else "mixing"
     rows = _rows("aggregation.method", {CUSTOM: declared.spec}, instead)
     return (refusal.message for refusal in find_unmet_needs(experiment, *rows.values()))

@@ -19,6 +19,7 @@ import numpy as np
 
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.sized import has_variable_messages
 from protocol.link.access.contention import Attempt, Medium
 from protocol.link.access.medium_access import Access, least_period_s, plan_turns
 from protocol.link.access.power_medium import PowerMedium, medium_of
@@ -172,6 +173,8 @@ class SlotsOfRounds:
             return access.attempt_s
         if radio.snr != "given" or radio.fade.kind != "none" or self._experiment.policy.is_active:
             return 0.0  # a device knows only the capacities of its own links
+        if has_variable_messages(self._experiment):
+            return 0.0
         return access.attempt_s * float(airtime_share(radio, np.array(10 ** (radio.snr_db / 10))))
 
     def _fitted(self, access: Access, decided: Decided | None) -> Access:

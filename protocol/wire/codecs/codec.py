@@ -314,6 +314,10 @@ class Layout:
                 buckets.append(Chunk(slice(first + start, first + stop), layout._between(start, stop)))
         return tuple(buckets)
 
+    def first(self, num_values: int) -> "Layout":
+        """Return the layout of a message that ends after so many numbers."""
+        return self._between(0, num_values)
+
     def _between(self, start: int, stop: int) -> "Layout":
         """Return the layout of a frame with only the numbers from start to stop."""
         return replace(self, num_values=stop - start)

@@ -72,6 +72,7 @@ headers = st.builds(
     bucket=st.integers(0, 2**32 - 1),
     num_devices=st.integers(0, 2**16 - 1),
     air_s=st.floats(0, allow_infinity=False),
+    length=st.just(0),
     adaptation=st.just(UNADAPTED),
 )
 GOOD = Header(
@@ -115,6 +116,13 @@ def test_adaptation_extends_the_header():
         unpack(packed[:56] + b"\1" + packed[57:])
     with pytest.raises(FrameError, match="airtime_s is not a time"):
         unpack(GOOD._replace(adaptation=Adaptation(airtime_s=math.nan)).pack())
+
+
+@pytest.mark.parametrize("adaptation", [Adaptation(), Adaptation(airtime_s=0.1)])
+def test_a_length_extends_the_header(adaptation):
+    header = GOOD._replace(adaptation=adaptation, length=7)
+    assert len(header.pack()) == len(header._replace(length=0).pack()) + 8 <= MAX_HEADER_BYTES
+    assert unpack(header.pack()) == header
 
 
 def test_header_matches_documented_table():
