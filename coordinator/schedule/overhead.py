@@ -105,7 +105,7 @@ def _causes_of_unused_slots(experiment: Experiment) -> dict[str, str]:
     # A duty cycle is silent on purpose, and a server fits its slots to the decisions of a policy.
     if radio.kind != "digital" or not has_slots or radio.duty_cycle < 1:
         return {}
-    if has_server and experiment.policy.is_active:
+    if has_server and experiment.has_decisions:
         return {}
     causes = {}
     if radio.follows_capacity:
@@ -113,7 +113,7 @@ def _causes_of_unused_slots(experiment: Experiment) -> dict[str, str]:
         causes[lowest] = "raise that rate"
     elif radio.rate == "adaptive":
         causes["fit the slowest modulation of radio.rate = adaptive"] = "use a fixed, faster radio.modulation"
-    if experiment.policy.is_active or radio.access != "tdma":
+    if experiment.has_decisions or radio.access != "tdma":
         return causes
     if radio.attempts > 1:
         causes["fit a whole frame in each retransmission"] = "lower radio.max_attempts"

@@ -211,7 +211,7 @@ def _slowest(record: RunRecord, figures: Figures, experiment: Experiment | None)
     if experiment and (
         experiment.graph.sleep_share
         or experiment.aggregation.participation < 1
-        or experiment.policy.is_active
+        or experiment.has_decisions
         or experiment.training.is_timed
     ):
         # A device that chance, a policy or a time limit has spared fewer steps is not slower.

@@ -266,7 +266,7 @@ def _num_updates_sent(experiment: Experiment) -> int:
 
 def _custom_gap(experiment: Experiment, network: Network) -> float | None:
     """Return the spectral gap of a user's weights or directions, if all rounds have the same matrix."""
-    has_all = not (experiment.graph.sleep_share or experiment.devices_leave or experiment.policy.is_active)
+    has_all = not (experiment.graph.sleep_share or experiment.devices_leave or experiment.has_decisions)
     W = network.fixed_matrix(experiment) if network.rounds and has_all else None
     return None if W is None else spectral_gap(W.toarray())
 

@@ -216,7 +216,7 @@ class _Builder:
         uplink, downlink = server_codecs(peers, self.radio, experiment, layout, self.x)
         streams = reduces_in_buckets(experiment) and needs_buckets(experiment, layout)
         link = create_link(peers, self.radio, experiment, uplink, streams=streams)
-        has_policy = experiment.policy.is_active
+        has_policy = experiment.has_decisions
         links = ServerLinks(link, server, has_policy=has_policy, needs_acks=uplink.needs_acks)
         learner = Learner(
             experiment,
@@ -344,7 +344,7 @@ class _Builder:
         arrived: WeightedSum,
         method: Method,
     ) -> Gossip:
-        gossip_type = AnnouncingGossip if self.experiment.policy.is_active else Gossip
+        gossip_type = AnnouncingGossip if self.experiment.has_decisions else Gossip
         return gossip_type(peers, self.radio, loop, exchange, arrived, method, self.x, self.aggregation)
 
     def _method(self) -> tuple[Method, WeightedSum]:

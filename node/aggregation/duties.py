@@ -27,7 +27,7 @@ class Duties:
             return True
         if is_last and self.experiment.has_final_average:
             has_received = True
-        elif self.experiment.policy.is_active or self.experiment.has_server_deadline:
+        elif self.experiment.has_decisions or self.experiment.has_server_deadline:
             has_received = not sits_out
         else:
             has_received = is_sampled(self.experiment, self.device, round_ + 1)

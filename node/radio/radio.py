@@ -145,7 +145,7 @@ class RadioState:
             for n in start.neighbours
         }
         self.policy = (
-            DevicePolicy(experiment, start, access, layout, device) if experiment.policy.is_active else None
+            DevicePolicy(experiment, start, access, layout, device) if experiment.has_decisions else None
         )
         self.choice: Choice | None = None
         """What the policy has decided for this device in this round; None without a policy."""

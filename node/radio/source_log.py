@@ -18,7 +18,7 @@ class SourceLog:
         self.has_server = bool(self._num_servers)
         """Whether a device discards its own update, unless a server gets it."""
         self._is_isolated = aggregation.kind == "none" or experiment.devices == 1
-        to_client = OPENING if experiment.policy.is_active else DOWNLINK
+        to_client = OPENING if experiment.has_decisions else DOWNLINK
         self._downlink = BACKHAUL_DOWN if device < self._num_servers else to_client
         # Gossip may follow a tree or a ring that broke in the same round.
         self._first_gossip_step = EXCHANGE + 2 * experiment.devices * aggregation.is_scheduled

@@ -144,7 +144,7 @@ def exchanges_shards(group: Group, experiment: Experiment) -> bool:
         and not aggregation.staleness_rounds
         and aggregation.round_deadline_air_s == inf
         and experiment.runtime.round_deadline_wall_s == inf
-        and not (experiment.policy.is_active or experiment.attack or experiment.fault)
+        and not (experiment.has_decisions or experiment.attack or experiment.fault)
         and not experiment.has_late_devices
         and not (experiment.training.is_timed or experiment.overlap_steps)
     )

@@ -277,7 +277,7 @@ class LocalSteps:
 def _depends_on_start(experiment: Experiment) -> bool:
     """Return whether a round that is resumed needs the model from before its local steps."""
     aggregation = experiment.aggregation
-    if aggregation.kind == "server" or experiment.policy.is_active or experiment.overlap_steps:
+    if aggregation.kind == "server" or experiment.has_decisions or experiment.overlap_steps:
         return True
     if experiment.correction not in ("none", "exact_diffusion"):
         return True

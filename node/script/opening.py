@@ -20,7 +20,7 @@ class Opening:
 
     def __init__(self, experiment: Experiment, averager: Averager) -> None:
         self._averager = averager
-        self.has_downlink = experiment.aggregation.kind == "server" and experiment.policy.is_active
+        self.has_downlink = experiment.aggregation.kind == "server" and experiment.has_decisions
         self._changes_codec = self.has_downlink and experiment.codec.has_memory
         self._radio_before: dict[str, float] = {}
         self._aggregator_before: State | None = None

@@ -217,11 +217,16 @@ class UncheckedExperiment(Section):
         return self.mobility.kind == "trace" and self.trace.presence == "recorded"
 
     @property
+    def has_decisions(self) -> bool:
+        """Whether each round begins with a decision on who trains and sends."""
+        return self.policy.is_active
+
+    @property
     def links_change(self) -> bool:
         """Whether neighbours may depend on the round; protocol/topology/ then has them."""
         changes = self.graph.has_edges_by_round or self.graph.sleep_share > 0 or self.devices_leave
         changes |= self.graph.is_directed  # only the rows of a round have one-way links
-        return (changes or self.policy.is_active) and self.aggregation.is_peer_to_peer
+        return (changes or self.has_decisions) and self.aggregation.is_peer_to_peer
 
     @property
     def has_plain_messages(self) -> bool:

@@ -36,7 +36,7 @@ def needs_link_layer(experiment: Experiment) -> bool:
         experiment.radio.kind != "ideal"
         or not isinf(aggregation.round_deadline_air_s)
         or bool(experiment.budget.limited)
-        or experiment.policy.is_active
+        or experiment.has_decisions
         or aggregation.method_spec.sends_shares
         or has_variable_messages(experiment)
         or experiment.training.is_adaptive

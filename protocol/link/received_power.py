@@ -60,7 +60,7 @@ class ReceivedPower:
         self.is_exact = (
             (self._fades or radio.fade.kind == "none")
             and (radio.rate, radio.bad_packets, radio.burst_packets) == ("fixed", "erase", 0)
-            and not experiment.policy.is_active
+            and not experiment.has_decisions
         )
         """Whether `snrs` and `sensitivity` alone decide which packets noise destroys."""
 

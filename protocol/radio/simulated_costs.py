@@ -17,7 +17,7 @@ def shows_simulated_costs(experiment: Experiment, *, at_sites: bool) -> bool:
         or bool(experiment.budget.limited)
         or bool(experiment.device.model_dump(exclude_defaults=True))
         or experiment.runtime.clock == "paced"
-        or experiment.policy.is_active
+        or experiment.has_decisions
         or aggregation.kind == "auto"
         or isfinite(aggregation.round_deadline_air_s)
     )

@@ -103,7 +103,7 @@ class StartMessages:
 
     @cached_property
     def _mean_snrs_db(self) -> tuple[tuple[int, int, float, float], ...]:
-        if not self.experiment.policy.is_active:
+        if not self.experiment.has_decisions:
             return ()
         edges = self.network.graph.edges(data=True)
         return tuple((a, b, link["mean_sinr_db"][b], link["mean_sinr_db"][a]) for a, b, link in edges)
@@ -117,7 +117,7 @@ class StartMessages:
     def _sizes_for_policy(self) -> tuple[int, ...]:
         """Training samples of each device, if all devices are sure to get the same numbers."""
         experiment = self.experiment
-        if not experiment.policy.is_active or experiment.has_late_devices or experiment.has_script:
+        if not experiment.has_decisions or experiment.has_late_devices or experiment.has_script:
             return ()
         sizes = tuple(m.ready.num_samples for m in self.members if m.ready is not None)
         return sizes if len(sizes) == experiment.devices else ()

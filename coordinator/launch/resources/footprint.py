@@ -285,7 +285,7 @@ def _num_vectors(experiment: Experiment, device: int, degree: int, *, in_buckets
     if updates and experiment.radio.kind == "analog":  # the sum as received, before it is added
         updates += 1
     updates += experiment.aggregation.num_servers > 1  # the sum of other edge servers' models
-    updates += 2 * experiment.policy.is_active  # the model before its update, and the rounded one
+    updates += 2 * experiment.has_decisions  # the model before its update, and the rounded one
     if aggregation.kind == "server" and experiment.correction == "outer":  # only a server has its state
         updates += aggregation.outer_adam - 1 if device < aggregation.num_servers else -2
     updates += experiment.has_final_average

@@ -45,7 +45,7 @@ def _may_have_run_separately(
 ) -> bool:
     """Say whether two groups could have started on their own, and sampling does not explain the split."""
     second_size = sorted(map(len, groups))[-2]
-    is_sampled = experiment.links_change or experiment.policy.is_active
+    is_sampled = experiment.links_change or experiment.has_decisions
     if is_sampled and (second_size < 2 or max(one.rounds.stop for one in processes) < MIN_SAMPLED_ROUNDS):
         return False
     if experiment.has_late_devices:

@@ -128,7 +128,7 @@ def _idle_devices(
     heard |= {b for a, b in cuts if a in separation.lost and run.influence.of(a) >> b & 1}
     cut_off = {sender for _, sender in cuts} - heard
     is_sampled = experiment.aggregation.participation < 1 or experiment.graph.sleep_share > 0
-    is_by_chance = (is_sampled or experiment.policy.is_active) and not separation.policy_skips_devices
+    is_by_chance = (is_sampled or experiment.has_decisions) and not separation.policy_skips_devices
     idle, unheard = defaultdict[str, list[int]](list), set[int]()
     for device in range(experiment.aggregation.num_servers, run.num_devices):  # a server may only aggregate
         if device in separation.exempt or run.finished.get(device) == 0:  # these have their own messages
@@ -182,7 +182,7 @@ def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Li
     counts = Counter(separation.cuts[one] for one in cuts)
     # A cut in a tree or a ring leaves the links behind it unused.
     cause = max(counts, key=lambda one: (one != "unused", counts[one]))
-    if cause == "unused" and experiment.graph.kind in MEETINGS and not experiment.policy.is_active:
+    if cause == "unused" and experiment.graph.kind in MEETINGS and not experiment.has_decisions:
         return f"no link of graph.kind = {experiment.graph.kind} joined them to the others"
     links = {one for one in cuts if separation.cuts[one] == cause}
     names = [

@@ -186,7 +186,7 @@ class Separation:
         run, sender = self._run, ends[1]
         is_fixed = self._experiment.aggregation.kind == "gossip" and not run.started.links_change
         took_part = sender in run.arrivals and run.devices[sender].num_rounds >= self._long_rounds
-        return is_fixed and took_part and ends not in self.links and not self._experiment.policy.is_active
+        return is_fixed and took_part and ends not in self.links and not self._experiment.has_decisions
 
     def _is_missing(self, link: LinkTotals) -> bool:
         return link.missing_streak >= (1 if self._run.started.links_change else self._long_rounds)
@@ -208,7 +208,7 @@ class Separation:
         """Say whether a policy, a custom method or movement has left more links unused than chance would."""
         experiment = self._experiment
         if experiment.graph.kind in MEETINGS and not (
-            experiment.graph.sleep_share or experiment.policy.is_active
+            experiment.graph.sleep_share or experiment.has_decisions
         ):
             return True
         if not (self._policy_selects or is_custom(experiment.aggregation.method)):

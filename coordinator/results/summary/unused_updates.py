@@ -80,7 +80,7 @@ def _late_clients(experiment: Experiment, always_late: Sequence[int]) -> Iterato
     named = ", ".join(map(str, always_late[:MAX_NAMED])) + ", ..." * (len(always_late) > MAX_NAMED)
     effect = "nothing is federated" if len(always_late) == num_clients else "the model ignores their data"
     can_fit = key == "round_deadline_air_s" and experiment.radio.grid == "continuous"
-    can_fit &= not experiment.policy.is_active  # which has no slots
+    can_fit &= not experiment.has_decisions  # which has no slots
     fit = ', or set radio.grid = "fitted"' * (can_fit and inactive(experiment, "radio.grid") is None)
     setting = f"aggregation.{key} = {getattr(aggregation, key):g}"
     if experiment.has_server_deadline:

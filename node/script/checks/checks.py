@@ -490,7 +490,7 @@ class Checks:
             (aggregation.kind, aggregation.rule) == ("gossip", "weighted_mean")
             and self._experiment.has_plain_messages
             and self._experiment.codec.parameters == "all"
-            and not (aggregation.staleness_rounds or self._experiment.policy.is_active)
+            and not (aggregation.staleness_rounds or self._experiment.has_decisions)
             and any(sender != report.device for _, sender, _ in report.sources or ())
             and any(2 * k.packets_lost < k.packets_sent and not k.missing for k in report.links.values())
             and bool(own.dist(sketch(self._model.parameters)) < 1e-4 * aggregation.step * own.dist(first))

@@ -171,7 +171,7 @@ class SlotsOfRounds:
             return 0.0
         if not radio.has_idealised_rate:
             return access.attempt_s
-        if radio.snr != "given" or radio.fade.kind != "none" or self._experiment.policy.is_active:
+        if radio.snr != "given" or radio.fade.kind != "none" or self._experiment.has_decisions:
             return 0.0  # a device knows only the capacities of its own links
         if has_variable_messages(self._experiment):
             return 0.0

@@ -57,7 +57,7 @@ class Signalling(NamedTuple):
     @classmethod
     def at_most(cls, experiment: Experiment, access: Access) -> Self:
         """Return the most signalling that a round may need; none without a policy."""
-        return cls.of(access, max_clients(experiment)) if experiment.policy.is_active else cls(0, 0.0, 0.0)
+        return cls.of(access, max_clients(experiment)) if experiment.has_decisions else cls(0, 0.0, 0.0)
 
     def tx_rx_j(self, hardware: Hardware, device: int) -> tuple[float, float]:
         """Return the energy with which the server, or a client that trains, transmits and receives [J]."""

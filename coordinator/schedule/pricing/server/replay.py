@@ -177,7 +177,7 @@ class ServerReplay:
             for k, among in ((round_, set(senders)), (round_ + 1, self.present))
         )
         before_s = self.signalling_s
-        if self._experiment.policy.is_active:
+        if self._experiment.has_decisions:
             self._signal(up)
         if self._experiment.codec.has_memory:
             ready_s = ready_s + self._compress(round_, up)
@@ -190,7 +190,7 @@ class ServerReplay:
         sent_s, received_s, free = ready_s[list(up)].tolist(), list[float](), down
         summed_s = float(ready_s[SERVER])
         deadline_s = max(self._began_s + self._experiment.aggregation.round_deadline_air_s, summed_s)
-        if self._experiment.policy.is_active:  # it has no slots to miss, and no client stays busy
+        if self._experiment.has_decisions:  # it has no slots to miss, and no client stays busy
             latest_s, deadline_s = max(deadline_s - (self.signalling_s - before_s), summed_s), inf
         for part in range(self._num_vectors):
             arrivals_s, sent_s = self._send(uplinks, sent_s, round_, is_up=True)
@@ -214,7 +214,7 @@ class ServerReplay:
             if arrival_s <= deadline_s
         }
         self._began_s = max([summed_s, *in_time_s.values(), *received_s])
-        if self._experiment.policy.is_active and self._began_s > latest_s:
+        if self._experiment.has_decisions and self._began_s > latest_s:
             self._began_s = self.stepped_s = latest_s
             return np.full_like(ready_s, latest_s)
         ends_s = np.full_like(ready_s, self._began_s)
