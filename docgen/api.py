@@ -19,7 +19,7 @@ SECTIONS = {
     "Results": "load load_sweep Run Runs Comparison Sweep Tuning estimate Estimate paper_style",
     "Training scripts": "join Peer shard device_seed TrainerCallback LightningCallback",
     "Custom components": "Dataset Task Samples Method MessageSpec GossipStep Answers Heard RoundState "
-    "AnalogBlock "
+    "AnalogBlock ChannelState LinkQuality "
     "Decision Correction NumberFormat",
     "Errors": "BadInput RunError",
     "Testing custom components": "testing",
@@ -30,7 +30,17 @@ RECEIVED = {
     "Heard": "node.aggregation.heard",
 }
 """The modules of classes that custom components receive, and that `hearsay` does not export."""
-_NOT_CONSTRUCTED = {*RECEIVED, "RoundState", "AnalogBlock", "Run", "Runs", "Comparison", "Sweep", "Estimate"}
+_NOT_CONSTRUCTED = {
+    *RECEIVED,
+    "RoundState",
+    "AnalogBlock",
+    "ChannelState",
+    "Run",
+    "Runs",
+    "Comparison",
+    "Sweep",
+    "Estimate",
+}
 _EVIDENT = {"Any", "None", "Path", "ArrayLike", "Part", "Source", "Settings", "Options", "Links", "LabelKind"}
 """Types that every description implies, and aliases whose names would tell a reader nothing."""
 _MEMBERS: Mapping[str, Sequence[str]] = {

@@ -1,15 +1,23 @@
-"""The contracts of a custom path loss and of a custom analog transceiver."""
+"""The contracts of a custom path loss, digital channel and analog transceiver."""
 
+from collections.abc import Mapping
 from itertools import permutations, product
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import numpy as np
 import torch
+from numpy.typing import ArrayLike
 
+from node.host.checkpoint import read_checkpoint, write_checkpoint
+from node.radio.custom_channel import CustomChannel
 from node.radio.superposition import TensorSum
 from node.radio.transceivers import Transceiver, transceiver_of
 from protocol.arrays import Floats
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Radio
+from protocol.link.channel_state import ChannelState
 from protocol.radio.custom_path_loss import LinkInRound, is_repeatable, link_arguments
 from protocol.radio.link_budget import path_loss_db
 from protocol.radio.transceiver import Sender, Slot
@@ -34,6 +42,53 @@ def check_losses(radio: Radio, num_devices: int, seed: int) -> None:
         near_db = path_loss_db(1.0, radio)
         far_db = path_loss_db(1000.0, radio)
         assert far_db > near_db, f"{near_db:g} dB at 1 m, but {far_db:g} dB at 1 km"
+
+
+def check_qualities(experiment: Experiment, values: Mapping[str, ArrayLike]) -> None:
+    """Raise AssertionError or BadInput if a digital channel breaks the contract."""
+
+    def tables(channel: CustomChannel, rounds: range) -> Floats:
+        return np.stack([channel(_channel_state(experiment, k, values, channel.memory)) for k in rounds])
+
+    first = CustomChannel(experiment, is_watched=False)
+    resumed = CustomChannel(experiment, is_watched=False)
+    tables(first, range(4))
+    with TemporaryDirectory() as folder:
+        write_checkpoint(Path(folder) / "state", first.state_dict())
+        resumed.load_state_dict(read_checkpoint(Path(folder) / "state", torch.device("cpu")))
+    later = range(4, 13)
+    assert np.array_equal(tables(first, later), tables(resumed, later), equal_nan=True), NOT_REPEATED.format(
+        " outside state.memory", "state.rng"
+    )
+
+
+def _channel_state(
+    experiment: Experiment, round_: int, values: Mapping[str, ArrayLike], memory: dict[object, object]
+) -> ChannelState:
+    """Return a round with Rayleigh fading. In turn, all devices send, all but one, two, and none."""
+    size = experiment.devices
+    points_m = _points_m(size, experiment.seed)
+    rng = np.random.default_rng([experiment.seed, round_])
+    pairs = ~np.eye(size, dtype=np.bool_)
+    if experiment.aggregation.kind == "server":
+        pairs[1:, 1:] = False
+    takes_part = np.arange(size) < (size, size - 1, 2, 0)[round_ % 4]
+    links = pairs & takes_part & takes_part[:, None]
+    links.flags.writeable = False
+    fades = np.triu(rng.exponential(size=(size, size)))
+    gains = 1e-10 * pairs * (fades + fades.T)
+    return ChannelState(
+        experiment=experiment,
+        round=round_,
+        links=links,
+        tx_power_w=rng.uniform(0.001, 0.01, size) * links.any(axis=1),
+        bandwidth_hz=np.full(size, experiment.radio.bandwidth_hz),
+        slots=np.zeros(size, dtype=np.intp),
+        values={name: np.full(size, each, dtype=np.float64) for name, each in values.items()},
+        points_m=points_m,
+        memory=memory,
+        find_gains=gains.copy,
+    )
 
 
 def check_sums(radio: Radio, num_devices: int, seed: int, *, server: bool, max_error: float) -> None:

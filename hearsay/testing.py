@@ -25,6 +25,7 @@ from warnings import warn
 
 import numpy as np
 import torch
+from numpy.typing import ArrayLike
 
 from coordinator.network.changing import sample_rounds
 from coordinator.network.custom_components import custom_components_of
@@ -32,7 +33,7 @@ from coordinator.network.custom_graph import takes_round
 from coordinator.network.graphs import build as build_graph
 from coordinator.results.log.events import Consensus
 from coordinator.results.sink import GIVEN
-from hearsay.channel_contract import check_losses, check_sums
+from hearsay.channel_contract import check_losses, check_qualities, check_sums
 from hearsay.method_contract import Links, check_contract
 from hearsay.objects.lending import Objects
 from hearsay.policy_situations import PolicyTrial
@@ -48,7 +49,7 @@ from node.workloads.tasks import create_task
 from protocol.components.loader import call
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
-from protocol.experiment.sections.aggregation import Codec
+from protocol.experiment.sections.aggregation import Aggregation, Codec
 from protocol.experiment.sections.graph import Graph
 from protocol.experiment.sections.learning import Data, Model, TaskSection, Training
 from protocol.experiment.sections.radio import Analog, Radio
@@ -336,6 +337,31 @@ def check_path_loss(part: Part, options: Options = None, *, num_devices: int = 4
         num_devices: The number of devices, whose links are tried in three rounds.
     """
     check_losses(Radio(path_loss=_name(part, "radio.path_loss"), options=options or {}), num_devices, SEED)
+
+
+def check_channel(
+    part: Part,
+    options: Options = None,
+    *,
+    num_devices: int = 4,
+    server: bool = False,
+    values: Mapping[str, ArrayLike] | None = None,
+) -> None:
+    """Check that a digital channel gives every used link a valid quality, repeats, and resumes exactly.
+
+    It is tried in rounds in which all devices send, some, and none.
+
+    Args:
+        part: The component for `radio.channel`.
+        options: Its options.
+        num_devices: The number of devices.
+        server: Whether device 0 is a server. Otherwise the devices gossip on a complete graph.
+        values: The `values` of a policy that it reads, each with one number or one for each device.
+    """
+    radio = Radio(channel=_name(part, "radio.channel"), options=options or {})
+    aggregation = Aggregation(kind="server" if server else "gossip")
+    experiment = Experiment(seed=SEED, devices=max(num_devices, 1), radio=radio, aggregation=aggregation)
+    check_qualities(experiment, values or {})
 
 
 def check_transceiver(

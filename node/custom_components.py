@@ -6,6 +6,7 @@ from node.aggregation.correction import create_corrector
 from node.aggregation.methods.custom import CustomMethod
 from node.host.run_folder import sees_run_folder
 from node.host.turns import once
+from node.radio.custom_channel import CustomChannel
 from node.radio.transceivers import transceiver_of
 from protocol.components.loader import check_options
 from protocol.errors import BadInput
@@ -55,6 +56,9 @@ def try_averaging_parts(experiment: Experiment) -> None:
     if "radio.transceiver" in own:
         check_options("radio", by_section(own)["radio"], options_of(experiment, "radio"))
         transceiver_of(experiment.radio)
+    if "radio.channel" in own:
+        check_options("radio", by_section(own)["radio"], options_of(experiment, "radio"))
+        CustomChannel(experiment)
     if "codec.kind" in own:
         custom_format(own["codec.kind"], experiment.codec.options)
 

@@ -46,6 +46,7 @@ class Purpose(IntEnum):
     EVALUATION = 26
     VALIDATION = 27
     PATH_LOSS = 28
+    CHANNEL = 29
     PARTICIPATION = 30
     PRIVACY = 40
     CONTENTION = 70

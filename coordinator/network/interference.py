@@ -1,6 +1,7 @@
 """Interference between devices that send in the same slot or in the same part of the band.
 
-Powers are means over the fading. Every device is assumed to send in its slot, at full power.
+Powers are means over the fading. Plans assume that every device sends in its slot, at full power. Devices
+correct that in each round if they know the senders (node/radio/round_channel.py).
 """
 
 from collections.abc import Iterable
@@ -17,6 +18,7 @@ from protocol.arrays import Bools, Floats
 from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.sized import method_of
 from protocol.link.access.medium_access import shares_band
 from protocol.link.received_power import snrs_at_0_dbm_db
 from protocol.radio.custom_path_loss import link_arguments, path_loss_varies
@@ -53,6 +55,27 @@ class Interference:
         receivers, senders = ends, ends[:, ::-1]
         rise_db: Floats = 10 * np.log10(1 + np.maximum(inr[senders, receivers], inr[receivers, receivers]))
         return rise_db
+
+
+def follows_senders(experiment: Experiment) -> bool:
+    """Say whether senders or powers may change from round to round, and devices can account for that."""
+    is_known = not experiment.aggregation.staleness_rounds
+    return experiment.radio.kind == "digital" and experiment.links_change and is_known
+
+
+def why_senders_are_unknown(experiment: Experiment) -> str:
+    """Return a setting by which devices may send less than others can know; empty if there is none."""
+    aggregation = experiment.aggregation
+    method = method_of(experiment)
+    causes = {
+        "radio.kind = analog and a policy or a changing graph": experiment.radio.kind == "analog"
+        and experiment.links_change,
+        "aggregation.staleness_rounds": aggregation.staleness_rounds,
+        "aggregation.kind = tree": aggregation.kind == "tree",
+        f"aggregation.method = {short(aggregation.method)}": method and (method.optional or method.variable),
+        "devices that leave once their budget is spent": experiment.budget.limited,
+    }
+    return next((cause for cause, holds in causes.items() if holds), "")
 
 
 def slot_interference(experiment: Experiment, graph: DeviceGraph) -> Interference | None:

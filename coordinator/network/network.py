@@ -14,11 +14,11 @@ from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.custom_components import custom_components_of
 from coordinator.network.error_table import range_warnings
 from coordinator.network.graphs import DeviceGraph, first_points_m, given_edges, graph_of
-from coordinator.network.interference import Interference, slot_interference
+from coordinator.network.interference import Interference, follows_senders, slot_interference
 from coordinator.network.losses import GRID_DB, losses_on_grid, snrs_of_losses_db
 from coordinator.network.mixing_matrix import SparseFloats, given_matrix, mixing_matrix
 from coordinator.network.path_loss import check_path_loss, sampled_drifts_db
-from coordinator.network.snr_matrix import all_snrs_db, read_snr_matrix
+from coordinator.network.snr_matrix import all_snrs_db, read_loss_matrix, read_snr_matrix
 from coordinator.network.stability.changing_steps import check_changing_outer_steps
 from coordinator.network.stability.convergence import check_matrix, is_checked, limit_warnings, matrix_of
 from coordinator.network.stability.outer_steps import check_outer_steps
@@ -36,6 +36,7 @@ from protocol.experiment.participation import clusters_of
 from protocol.experiment.sections.radio import Modulation
 from protocol.link.access.medium_access import equal_part_hz, link_bandwidth_hz, shares_band
 from protocol.link.channel import frame_layout
+from protocol.link.quality import remedy_for_interference
 from protocol.radio.custom_path_loss import LinkInRound, link_arguments
 from protocol.radio.delivery import Delivery
 from protocol.radio.hardware import fleet
@@ -71,16 +72,26 @@ class Network:
     measured: MeasuredNetwork | None = None
     """What a trace says of the network."""
     deliveries: Mapping[tuple[int, int], Delivery] = field(default_factory=dict)
-    """Sender and receiver -> measured delivery, if the radio replays it. The SNRs of links are then those at
+    """Sender and receiver -> delivery, from a trace or a file of losses. The SNRs of links are then those at
     which the radio, without fading, would lose as many full packets in the run."""
     rounds: Rounds | None = None
     drifts_db: Mapping[tuple[int, int], Floats] = field(default_factory=dict)
     """Sender and receiver -> gain of their SNR in some rounds of the run, over round 0. Only with traced
     positions on a fixed graph, or a custom path loss that knows its link and varies."""
     snr_matrix_db: tuple[tuple[float | None, ...], ...] = ()
-    """With random access: all of `radio.snr_file`."""
+    """With random access or a custom channel: all of `radio.snr_file`."""
     tables: tuple[PacketErrorTable, ...] = ()
     path_loss_warnings: tuple[str, ...] = ()
+    interference: Interference | None = None
+    """Only if it follows the senders of each round."""
+
+    def interferers(self, sender: int, receiver: int) -> tuple[tuple[int, float], ...]:
+        """Return the devices that share a sender's slot, with their interference-to-noise ratios."""
+        if self.interference is None:
+            return ()
+        ratios = self.interference.inr[:, receiver]
+        others = np.flatnonzero(np.equal(self.colours, self.colours[sender]) & (ratios > 0))
+        return tuple(zip(others.tolist(), ratios[others].tolist(), strict=True))
 
     @cached_property
     def usual_degrees(self) -> list[int]:
@@ -188,18 +199,26 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
         weights = rounds.mean_weights
         check_changing_outer_steps(rounds.typical, experiment)
     radio = experiment.radio
-    colours, noise_rise_db = _colour(experiment, graph)
+    colours, interference = _colour(experiment, graph)
+    noise_rise_db = np.zeros((graph.number_of_edges(), 2))
+    if interference and not radio.has_custom_channel:
+        noise_rise_db = interference.noise_rise_db(colours, graph.edges)
     measured = measured_of(experiment)
     deliveries = measured.deliveries if measured and radio.kind == "digital" and radio.snr == "trace" else {}
     edges = list(graph.edges)
+    if radio.loss_file and radio.kind == "digital":
+        deliveries = read_loss_matrix(radio.loss_file, len(graph), edges)
     drifts_db = _drifts_db(experiment, edges, measured, rounds)
-    matrix_db = all_snrs_db(radio.snr_file, len(graph)) if radio.contends and radio.snr == "matrix" else ()
+    needs_all_pairs = radio.contends or radio.has_custom_channel
+    matrix_db = all_snrs_db(radio.snr_file, len(graph)) if needs_all_pairs and radio.snr == "matrix" else ()
     network = Network(graph, weights, colours, measured, deliveries, rounds, drifts_db, matrix_db, tables)
+    if noise_rise_db.any() and follows_senders(experiment):
+        network = replace(network, interference=interference)
     snrs_db = _mean_snrs_db(experiment, network)
     sinrs_db = snrs_db - noise_rise_db
     packet_bits = full_packet_bits(experiment)
     slowest = slowest_modulations(radio, sinrs_db, packet_bits, tables)
-    if mean_snrs_vary(experiment):  # any link may need it later
+    if mean_snrs_vary(experiment) or radio.has_custom_channel:  # any link may need it later
         slowest.fill(ROBUST)
     _note(graph, "mean_snr_db", snrs_db.tolist())
     _note(graph, "mean_sinr_db", sinrs_db.tolist())
@@ -214,9 +233,13 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
         losses = _packet_losses(experiment, sinrs_db, tables, slowest=network.slowest)
     _note(graph, "packet_loss", losses.tolist())
     both_ways = radio.kind == "digital" and (radio.symmetric or experiment.aggregation.kind == "server")
-    carried = losses.max(axis=1) if both_ways else losses.min(axis=1)
-    if len(carried) and carried.min() >= UNUSABLE_PACKET_LOSS and not _may_still_be_heard(experiment):
-        if deliveries:
+    are_dead = _are_all_dead(losses, both_ways=both_ways) and not _may_still_be_heard(experiment)
+    is_by_interference = False
+    if are_dead and noise_rise_db.any():
+        alone = _packet_losses(experiment, snrs_db, tables, slowest=network.slowest)
+        is_by_interference = not _are_all_dead(alone, both_ways=both_ways)
+    if are_dead and not (is_by_interference and network.interference):  # rounds may have fewer senders
+        if deliveries and not radio.loss_file:
             raise BadInput("trace.links: no link delivers in these rounds; change trace.start_s or rounds")
         if radio.snr == "none":
             raise BadInput(
@@ -229,7 +252,7 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
         ratio = "SNR" if np.array_equal(sinrs_db, snrs_db) else "SINR"
         raise BadInput(
             f"no link can deliver packets: the best has a mean {ratio} of {best_db:.1f} dB, and "
-            f"{_what_it_takes(experiment)}"
+            f"{_what_it_takes(experiment, is_by_interference=is_by_interference)}"
         )
     # Last, since these calls advance a generator that the user's file may have seeded.
     return replace(
@@ -266,19 +289,19 @@ def _mixing_links(experiment: Experiment, graph: DeviceGraph) -> DeviceGraph:
     return backhaul
 
 
-def _colour(experiment: Experiment, graph: DeviceGraph) -> tuple[tuple[int, ...], Floats]:
-    """Return the colour of each device, and the noise rise [dB] at both ends of edges, shape (num_edges, 2).
+def _colour(experiment: Experiment, graph: DeviceGraph) -> tuple[tuple[int, ...], Interference | None]:
+    """Return the colour of each device, and the interference relative to the noise in the band of a link.
 
     If each colour is a part of the band, more colours mean narrower parts. A narrower part has less noise and
     so tolerates less interference. The colouring is repeated until it needs no more colours than assumed.
     """
     if experiment.aggregation.kind == "server":  # a cluster shares a slot, in which each device has a turn
         slots = {device: cluster[0] for cluster in clusters_of(experiment) for device in cluster}
-        return tuple(slots[device] for device in range(len(slots))), np.zeros((graph.number_of_edges(), 2))
+        return tuple(slots[device] for device in range(len(slots))), None
     radio, colours = experiment.radio, distance_two_colouring(graph)
     interference = slot_interference(experiment, graph)
     if interference is None:
-        return colours, np.zeros((graph.number_of_edges(), 2))
+        return colours, None
     max_degree = max(dict(graph.degree).values())
 
     def in_parts() -> Interference:
@@ -290,7 +313,7 @@ def _colour(experiment: Experiment, graph: DeviceGraph) -> tuple[tuple[int, ...]
         before = max(colours)
         colours = distance_two_colouring(graph, in_parts(), margin_db=radio.interference_margin_db)
         enough = max(colours) <= before or not shares_band(radio)
-    return colours, in_parts().noise_rise_db(colours, graph.edges)
+    return colours, in_parts()
 
 
 class _AtEnds(Mapping[int, float | str]):
@@ -356,7 +379,7 @@ def _mean_snrs_db(experiment: Experiment, network: Network) -> Floats:
             matrix = read_snr_matrix(radio.snr_file, experiment.devices, list(graph.edges))
             for ends, (a, b) in zip(snrs_db, graph.edges, strict=True):
                 ends[:] = matrix[b, a] + narrower_db, matrix[a, b] + narrower_db
-        case "trace" if network.deliveries:
+        case "trace" | "none" if network.deliveries:
             snrs_db = snrs_of_losses_db(radio, full_packet_bits(experiment), _measured_losses(network))
         case "geometry":
             devices = fleet(experiment)
@@ -385,17 +408,26 @@ def _measured_losses(network: Network) -> Floats:
     return 1 - np.array([network.deliveries[way].mean(num_rounds) for way in ways]).reshape(-1, 2)
 
 
+def _are_all_dead(losses: Floats, *, both_ways: bool) -> bool:
+    """Say whether no edge carries packets, given the loss at both ends of each."""
+    carried = losses.max(axis=1) if both_ways else losses.min(axis=1)
+    return bool(len(carried) and carried.min() >= UNUSABLE_PACKET_LOSS)
+
+
 def _may_still_be_heard(experiment: Experiment) -> bool:
     """Return whether links that lose every packet now may still deliver parameters.
 
-    They may if corrupted packets are accepted, the SNRs vary, or a custom transceiver chooses the senders.
+    They may if corrupted packets are accepted, the SNRs vary, or a custom transceiver or channel decides.
     """
     accepted = experiment.radio.kind == "digital" and experiment.radio.bad_packets == "accept"
-    return accepted or mean_snrs_vary(experiment) or is_custom(experiment.radio.transceiver)
+    is_custom_link = is_custom(experiment.radio.transceiver) or experiment.radio.has_custom_channel
+    return accepted or mean_snrs_vary(experiment) or is_custom_link
 
 
-def _what_it_takes(experiment: Experiment) -> str:
+def _what_it_takes(experiment: Experiment, *, is_by_interference: bool) -> str:
     radio = experiment.radio
+    if is_by_interference:
+        return f"interference causes that; {remedy_for_interference(radio)}"
     if is_custom(radio.path_loss) and radio.snr == "geometry":
         other = "lower radio.analog.gain_threshold" if radio.kind == "analog" else "raise radio.tx_power_dbm"
         return f"radio.path_loss = {short(radio.path_loss)} gives it; check its units (m, Hz, dB), or {other}"
@@ -405,19 +437,18 @@ def _what_it_takes(experiment: Experiment) -> str:
         louder = "radio.snr_db" if radio.snr == "given" else "the numbers in radio.snr_file"
     else:
         louder = "radio.tx_power_dbm"
-    avoid = "set radio.interference = avoid, " if radio.interference == "add" else ""
     if radio.error_file:
-        return f"the table of radio.packet_errors loses every packet there; {avoid}raise {louder}"
+        return f"the table of radio.packet_errors loses every packet there; raise {louder}"
     if radio.is_real:
-        return f"the radio loses every packet there; {avoid}raise {louder}, or use a slower radio.profile"
+        return f"the radio loses every packet there; raise {louder}, or use a slower radio.profile"
     if radio.modulation == "shannon":
         return (
             f"radio.spectral_efficiency = {radio.spectral_efficiency:g} exceeds its capacity; "
-            f"{avoid}raise {louder}, or lower that rate"
+            f"raise {louder}, or lower that rate"
         )
     return (
         f"{permitted(radio)[0]} loses every {experiment.codec.packet_bytes}-byte packet there; "
-        f"{avoid}raise {louder}, or use a more robust radio.modulation or smaller codec.packet_bytes"
+        f"raise {louder}, or use a more robust radio.modulation or smaller codec.packet_bytes"
     )
 
 

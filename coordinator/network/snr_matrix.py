@@ -1,4 +1,4 @@
-"""Reads mean SNRs from a file, for measured instead of modelled links."""
+"""Reads a matrix with the mean SNR or the packet loss of each link, in place of modelled links."""
 
 import re
 from collections.abc import Sequence
@@ -13,6 +13,7 @@ from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.sections.radio import SNR_MAX_DB, SNR_MIN_DB
 from protocol.host.notes import note
+from protocol.radio.delivery import Delivery
 
 MISSING = ("", "na", "n/a", "#n/a", "<na>", "none", "null")
 """Cells of devices that have no link."""
@@ -35,6 +36,24 @@ def read_snr_matrix(file: str, num_devices: int, edges: list[tuple[int, int]]) -
                 f"must be >= {SNR_MIN_DB:g} and <= {SNR_MAX_DB:g} dB"
             )
     return matrix
+
+
+def read_loss_matrix(
+    file: str, num_devices: int, edges: list[tuple[int, int]]
+) -> dict[tuple[int, int], Delivery]:
+    """Return what each link delivers, by sender and receiver, from a matrix of losses; raises BadInput."""
+    source = f"radio.packet_loss = {file}"
+    matrix = square_matrix(read_rows(Path(file), source), num_devices, source)
+    deliveries = {}
+    for sender, receiver in (way for edge in edges for way in (edge, edge[::-1])):
+        loss = float(matrix[sender, receiver])
+        if not 0 <= loss <= 1:
+            found = "no number" if np.isnan(loss) else f"{loss:g}"
+            raise BadInput(
+                f"{source}: from {sender} to {receiver} has {found}; expected a probability from 0 to 1"
+            )
+        deliveries[sender, receiver] = Delivery(rounds=(0,), ratios=(1 - loss,))
+    return deliveries
 
 
 def all_snrs_db(file: str, num_devices: int) -> tuple[tuple[float | None, ...], ...]:

@@ -5,10 +5,13 @@ from collections.abc import Iterator
 import numpy as np
 
 from coordinator.network.changing import MAX_ROUNDS
+from coordinator.network.interference import why_senders_are_unknown
 from coordinator.schedule.pricing.grid import SlotGrid
 from protocol.arrays import Bools
+from protocol.components.loader import short
 from protocol.experiment.participation import SERVER
 from protocol.link.access.round_slots import CHOSEN_KINDS
+from protocol.link.quality import interference_matters, worst_case_warning
 from protocol.topology.places import mean_snrs_vary
 
 _NUM_ROUNDS = 4
@@ -21,7 +24,30 @@ _MIN_SHORT_SHARE = 0.05
 
 def hearing_warnings(grid: SlotGrid) -> list[str]:
     """Return a warning for each way in which the graph does not fit the radios."""
-    return [*_short_contacts(grid), *_wrong_ranges(grid)]
+    return [*_short_contacts(grid), *_wrong_ranges(grid), *_unknown_senders(grid)]
+
+
+def _unknown_senders(grid: SlotGrid) -> Iterator[str]:
+    """Yield a warning if devices count as senders although they may be silent."""
+    experiment = grid.experiment
+    radio = experiment.radio
+    aggregation = experiment.aggregation
+    if radio.has_custom_channel:
+        is_polled = aggregation.kind == "server" and experiment.has_decisions
+        skips = aggregation.server_skips_stragglers or experiment.has_server_deadline
+        if (experiment.budget.limited or skips) and not is_polled:
+            who = "are still busy after a deadline" if skips else "have spent their budget"
+            yield (
+                f"radio.channel = {short(radio.channel)}: devices that {who} count as senders, so they may "
+                'add interference; a server with a policy, such as policy.kind = "random", leaves them out'
+            )
+    elif cause := why_senders_are_unknown(experiment):
+        edges = grid.network.graph.edges(data=True)
+        rises_db = (
+            link["mean_snr_db"][end] - link["mean_sinr_db"][end] for *ends, link in edges for end in ends
+        )
+        if interference_matters(radio, max(rises_db, default=0.0)):
+            yield worst_case_warning(radio, cause)
 
 
 def _short_contacts(grid: SlotGrid) -> Iterator[str]:

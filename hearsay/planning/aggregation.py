@@ -240,4 +240,6 @@ def policy_warnings(inputs: CostInputs, access: Access) -> Iterator[str]:
             "other senders can change the power control" if is_analog else "a lower SNR can need more airtime"
         )
         text += f"; but {cause}, so the frames of a round may cost up to {most_j:.3g} J"
+    if network.interference:
+        text += "; its losses assume that all devices interfere at full power"
     yield text

@@ -137,6 +137,7 @@ def make_plan(
         # that are independent from round to round.
         is_plain = experiment.aggregation.rule not in ROBUST_RULES and not experiment.attack
         is_plain &= not (is_custom(experiment.radio.transceiver) or path_loss_varies(experiment.radio))
+        is_plain &= not (experiment.radio.has_custom_channel or experiment.radio.loss_file)
         if is_plain and not network.measured and not experiment.has_script:
             theory = plan_theory(setting, tables, source=source)
     links = tuple(_planned_links(experiment, network))  # last, since pricing a dense graph takes much memory
@@ -389,6 +390,11 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
             f"radio.transceiver = {short(experiment.radio.transceiver)}: a plan cannot predict its power, "
             f"silent senders or noise, which depend on the signals; the airtime holds, but transmit energy "
             f"and packet loss are those of truncated inversion"
+        )
+    if experiment.radio.has_custom_channel:
+        yield (
+            f"radio.channel = {short(experiment.radio.channel)}: a plan does not call it, and assumes the "
+            "built-in channel without interference; losses, retransmissions and adaptive rates may differ"
         )
     if path_loss_varies(experiment.radio):
         is_analog = experiment.radio.kind == "analog"

@@ -176,8 +176,12 @@ class Phy:
         key = TransmissionKey(header.round, sender, slot, turn, header.attempt, modulation, header.part)
         reception = frame_format.without_errors
         if self.grid.access.uplink is None:  # the downlink of over-the-air FedAvg is taken as error-free
-            draw = self._receptions.draw if frame_format.length else self._receptions.of
-            reception = draw(key, frame_format.layout, self._access(tuning), tuning.snr_db)
+            access = self._access(tuning)
+            if frame_format.length or self.radio.channel:
+                quality = self.radio.quality(sender, self._peers.device)
+                reception = self._receptions.draw(key, frame_format.layout, access, tuning.snr_db, quality)
+            else:
+                reception = self._receptions.of(key, frame_format.layout, access, tuning.snr_db)
         airtime_s = header.adaptation.airtime_s or self._airtime_s(frame_format, modulation, tuning)
         arrival_air_s, acks_s = header.air_s + airtime_s, 0.0
         if self.radio.medium is not None:
@@ -245,5 +249,6 @@ class Phy:
         )
         gain, access = 10 ** (tuning.snr_db / 10), self._access(tuning)
         return [
-            gain * self.radio.links[d].snr(key, frame_format.layout, access) for d in transmission.receivers
+            self.radio.quality(me, d).sinr(gain * self.radio.links[d].snr(key, frame_format.layout, access))
+            for d in transmission.receivers
         ]

@@ -6,12 +6,13 @@ from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from functools import cache
-from math import inf
+from math import inf, isnan
 from typing import Any
 
 from node.learning.training import Trained
 from node.radio.analog_log import AnalogLog
 from node.radio.policy import DevicePolicy, GossipPolicy
+from node.radio.round_channel import RoundChannel
 from node.radio.source_log import SourceLog
 from node.radio.tally import LinkCounters, Tally
 from node.radio.upcoming_links import UpcomingLinks
@@ -29,10 +30,12 @@ from protocol.link.access.medium_access import (
     waiting_power_w,
 )
 from protocol.link.access.power_medium import PowerMedium, medium_of
+from protocol.link.access.rhythm import needs_all_slots
 from protocol.link.access.round_slots import Decided, SlotsOfRounds
 from protocol.link.access.star_medium import StarMedium
 from protocol.link.budgets.energy_ledger import Ledger
 from protocol.link.channel import LinkChannel
+from protocol.link.quality import PLANNED, Quality
 from protocol.link.received_power import Measurements, received_power
 from protocol.policy.state import Private
 from protocol.radio.custom_path_loss import link_arguments
@@ -75,7 +78,7 @@ class RadioState:
             num_colours=start.num_slots,
             max_degree=start.max_degree,
             slowest=start.slowest,
-            slots=start.slots,
+            slots=start.slots if needs_all_slots(experiment) else (),
         )
         turns = {device: turn for turn, device in enumerate(sorted(n.device for n in start.neighbours))}
         slots, there = (
@@ -144,6 +147,7 @@ class RadioState:
             )
             for n in start.neighbours
         }
+        self.deliveries_there = {n.device: n.delivery_there for n in start.neighbours}
         self.policy = (
             DevicePolicy(experiment, start, access, layout, device) if experiment.has_decisions else None
         )
@@ -152,6 +156,12 @@ class RadioState:
         self._gossip_policy = None
         if self.policy and self.topology:
             self._gossip_policy = GossipPolicy(experiment, self.policy, self.topology, device)
+        self.channel: RoundChannel | None = None
+        """None unless the quality of links depends on the senders of a round."""
+        if RoundChannel.is_needed(experiment, start):
+            self.channel = RoundChannel(
+                experiment, start, access, device, policy=self.policy, points_m=self.points_m
+            )
         self.announces = False
         """Whether devices still have to tell their neighbours if they take part in this round."""
         self.announcing_s = 0.0
@@ -186,7 +196,7 @@ class RadioState:
         return hardware(self._experiment, device).budget_air_s
 
     def state_dict(self) -> dict[str, Any]:
-        """Return clock, energy, policy and transceiver; all else follows from experiment and round."""
+        """Return clock, energy and the memories of components; all else follows from the round."""
         state: dict[str, Any] = {
             "air_s": self.air_s,
             "spent_j": self.spent_j,
@@ -198,6 +208,8 @@ class RadioState:
             state["overlap"] = list(self.overlap)
         if self.policy:
             state["policy"] = self.policy.state_dict()
+        if self.channel and self.channel.custom:
+            state["channel"] = self.channel.custom.state_dict()
         if self.transceiver_memory:
             state["transceiver"] = deepcopy(self.transceiver_memory)
         return state
@@ -209,6 +221,8 @@ class RadioState:
         self.sources.has_effect = state.get("mixing_has_effect", False)
         self.overlap = tuple(state.get("overlap", (0.0, 0)))
         self.transceiver_memory = deepcopy(state.get("transceiver", {}))
+        if self.channel and self.channel.custom and "channel" in state:
+            self.channel.custom.load_state_dict(state["channel"])
         if self.policy and "policy" in state:
             self.policy.load_state_dict(state["policy"])
 
@@ -248,6 +262,8 @@ class RadioState:
     def enter_round(self, round_: int) -> MixingRow:
         """Find the neighbours and slots of a round of a changing graph, and return the neighbours."""
         assert self._upcoming is not None
+        for missed in self.channel.missed_rounds(round_) if self.channel else ():
+            self.enter_round(missed)
         if self._gossip_policy is None:
             links, decided = self._upcoming.at(round_), None
         else:
@@ -257,6 +273,8 @@ class RadioState:
         found = self._rounds.of(round_, links, self.air_s, decided)
         access, slots, self._round_end_air_s, self.medium, self.announcing_s = found
         links = decided.links if decided else links
+        if self.channel:
+            self.channel.begin_changing(round_, links, slots)
         if links is self._entered:
             self.grid = replace(self.grid, access=access)
             return self.row
@@ -390,7 +408,14 @@ class RadioState:
         if self.config.kind == "ideal" or not self.config.has_snr:
             return inf
         link = self.links[receiver if sender == self._device else sender]
-        return link.round_snr_db(round_, sender) + tuning.snr_db
+        quality = self.quality(sender, receiver)
+        if not isnan(quality.sinr_db):
+            return quality.sinr_db
+        return link.round_snr_db(round_, sender) + tuning.snr_db + quality.gain_db
+
+    def quality(self, sender: int, receiver: int) -> Quality:
+        """Return how one of this device's links differs from the planned one in this round."""
+        return self.channel.qualities.get((sender, receiver), PLANNED) if self.channel else PLANNED
 
     def points_m(self, round_: int) -> Floats:
         """Return the positions and heights of all devices in a round [m], shape (num_devices, 3)."""

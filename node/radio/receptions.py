@@ -11,6 +11,7 @@ from protocol.experiment.sections.radio import Modulation
 from protocol.link.access.medium_access import Access
 from protocol.link.bit_errors import Reception
 from protocol.link.channel import LinkChannel, TransmissionKey, apply_channel, replay_channel
+from protocol.link.quality import PLANNED, Quality
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.codecs.codec import Layout
 
@@ -65,14 +66,25 @@ class Receptions:
             self._ahead[key.sender, key.part] = drawn
         return drawn.receptions.pop(key)
 
-    def draw(self, key: TransmissionKey, layout: Layout, access: Access, gain_db: float = 0.0) -> Reception:
+    def draw(
+        self,
+        key: TransmissionKey,
+        layout: Layout,
+        access: Access,
+        gain_db: float = 0.0,
+        quality: Quality = PLANNED,
+    ) -> Reception:
         """Return the same without drawing ahead, for a transmission that later rounds will not repeat."""
         if (delivery := self._links[key.sender].delivery) is not None:
-            return replay_channel(layout, delivery, key, seed=self._seed, receiver=self._receiver)
+            ratio = delivery.ratio(key.round)
+            return replay_channel(layout, access.radio, ratio, key, seed=self._seed, receiver=self._receiver)
         snr = self._links[key.sender].compact_snr(key, layout, access)
         table = self._tables.get(key.modulation)
         if gain_db:
             snr = snr * 10 ** (gain_db / 10)
-        return apply_channel(
-            layout, access.radio, snr, key, seed=self._seed, receiver=self._receiver, table=table
-        )
+        radio = access.radio
+        if quality is not PLANNED:
+            snr = quality.sinr(snr)
+            radio = quality.error_model(radio)
+            table = table if radio.has_snr else None
+        return apply_channel(layout, radio, snr, key, seed=self._seed, receiver=self._receiver, table=table)

@@ -3,9 +3,11 @@
 FIRST_MODULES = {
     "AnalogBlock": "protocol.radio.transceiver",
     "BadInput": "protocol.errors",
+    "ChannelState": "protocol.link.channel_state",
     "Correction": "node.aggregation.correction",
     "Dataset": "protocol.dataset",
     "Decision": "protocol.policy.decision",
+    "LinkQuality": "protocol.link.channel_state",
     "MessageSpec": "node.aggregation.methods.method",
     "Method": "node.aggregation.methods.method",
     "NumberFormat": "protocol.wire.codecs.number_format",

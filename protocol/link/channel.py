@@ -292,13 +292,15 @@ def apply_channel(
         ber = coded_bit_error_probability(radio, transmission.modulation, snr)
     else:
         snr_db = 10 * np.log10(snr)
-        bad = rng.random(layout.num_packets) < packet_loss(table, snr_db)
+        unit = radio.loss_unit if radio.snr == "none" else "packet"
+        bad = _draw_for_losses(layout, unit, rng) < packet_loss(table, snr_db)
         ber = np.where(bad, residual_ber(table, snr_db), 0.0)
     if radio.burst_packets:
         bursts = _receiver_stream(Purpose.BURSTS, transmission, seed, receiver)
         in_burst = burst_mask(radio, layout.num_packets, bursts)
         ber = np.where(in_burst, np.maximum(ber, radio.burst_ber), ber)
-    if transmission.modulation == "shannon" and not keep:  # placing thousands of errors would take long
+    # Placing thousands of errors would take long.
+    if transmission.modulation == "shannon" and table is None and not keep:
         counts = rng.binomial(layout.packet_bits, ber)
         return Reception(counts == 0, int(counts.sum()))
     if table is None:
@@ -312,11 +314,18 @@ def apply_channel(
 
 
 def replay_channel(
-    layout: Layout, delivery: Delivery, transmission: TransmissionKey, *, seed: int, receiver: int
+    layout: Layout, radio: Radio, ratio: float, transmission: TransmissionKey, *, seed: int, receiver: int
 ) -> Reception:
-    """Let each packet arrive with the measured ratio of its round; a trace does not tell of single bits."""
+    """Let packets arrive with a measured or given probability, which does not tell of single bits."""
     rng = _receiver_stream(Purpose.BIT_ERRORS, transmission, seed, receiver)
-    return Reception(rng.random(layout.num_packets) < delivery.ratio(transmission.round), 0)
+    return Reception(_draw_for_losses(layout, radio.loss_unit, rng) < ratio, 0)
+
+
+def _draw_for_losses(layout: Layout, loss_unit: str, rng: np.random.Generator) -> Floats:
+    """Return a uniform number for each packet; the same for all if a message is lost as a whole."""
+    if loss_unit == "message":
+        return np.full(layout.num_packets, rng.random())
+    return rng.random(layout.num_packets)
 
 
 def _receiver_stream(

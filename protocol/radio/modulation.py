@@ -106,9 +106,10 @@ def coded_bit_error_probability(radio: Radio, modulation: Modulation, snr: Float
     bits per symbol arrive with a share p of wrong bits only if b R (1 - h(p)) <= log2(1 + snr), h being the
     binary entropy (MacKay, "Information Theory, Inference, and Learning Algorithms", section 10.1).
     A real radio has its own curve. The Shannon rate has no errors, except in outage, where bits are random.
-    Links without an SNR have `radio.ber`.
+    Links without an SNR have `radio.ber`. For a file of losses, as for a trace, plans use the SNRs at which
+    these formulas give them.
     """
-    if radio.snr == "none":
+    if radio.snr == "none" and not radio.loss_file:
         return np.full_like(snr, radio.ber)
     if modulation == "shannon":
         return in_outage(radio, snr) / 2

@@ -60,7 +60,7 @@ class PacketErrorTable(Documented):
 
 def table_in_use(radio: Radio, table: PacketErrorTable | None) -> PacketErrorTable | None:
     """Return the constant table of `radio.packet_loss` if that is set, and otherwise the given table."""
-    if radio.snr == "none" and radio.packet_loss:
+    if radio.snr == "none" and radio.packet_loss and not isinstance(radio.packet_loss, str):
         return _constant_table(radio.modulation, radio.code_rate, radio.packet_loss)
     return table
 

@@ -4,9 +4,12 @@ import numpy as np
 
 from coordinator.network.network import lay_out
 from coordinator.results.folder.start_event import start_event
+from coordinator.results.history.history import history
 from coordinator.results.log.events import Consensus, Ended, Left
+from coordinator.results.summary.validity import late_warnings
 from hearsay import Decision
 from tests.support.builders import make_ready
+from tests.support.rehearsal import rehearse
 
 PARTS = __name__
 
@@ -33,6 +36,13 @@ def events_of(experiment, rehearsal):
     done = [rehearsal.done[device] for device in devices]
     events += [Left(device=d.device, rounds=d.rounds, reason=d.why_early) for d in done if d.why_early]
     return [*events, Ended(how="finished", rounds=tuple(one.rounds for one in done), wall_s=1.0)]
+
+
+def warnings_of(experiment):
+    """Rehearse a run, and return the warnings of its devices and its summary as one text."""
+    run = rehearse(experiment)
+    of_devices = [line for reports in run.reports.values() for report in reports for line in report.warnings]
+    return "\n".join([*of_devices, *late_warnings(history(events_of(experiment, run)), experiment)])
 
 
 def keeps_own(own):

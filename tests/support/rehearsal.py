@@ -69,6 +69,12 @@ class Rehearsal:
     def air_s(self, device):
         return self.reports[device][-1].cost.air_s if self.reports[device] else 0.0
 
+    def total(self, name, device=None, neighbour=None):
+        """Return the sum of a field of the link reports, by default over all devices and neighbours."""
+        reports = [one for own in self.reports.values() for one in own if device in (None, one.device)]
+        links = [link for one in reports for other, link in one.links.items() if neighbour in (None, other)]
+        return sum(getattr(link, name) for link in links)
+
     def rounds(self, device):
         return self.done[device].rounds
 

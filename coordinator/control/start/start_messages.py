@@ -41,6 +41,7 @@ class StartMessages:
     def of(self, device: int, place: SchedulePosition | None, resume: Resume | None) -> Start:
         """Return the message for a device; place: in the schedule of the first rounds; None: gossip."""
         network, first = self.network, self.members[0].ready
+        radio = self.experiment.radio
         return Start(
             neighbours=self.links_of(self.members[device]),
             slot=network.colours[device],
@@ -65,7 +66,7 @@ class StartMessages:
             given_edges=network.rounds.given if network.rounds else (),
             slots=self._slots,
             mean_snrs_db=self._mean_snrs_db,
-            snr_matrix_db=network.snr_matrix_db if self.experiment.radio.senses_power else (),
+            snr_matrix_db=network.snr_matrix_db if radio.senses_power or radio.has_custom_channel else (),
             replay=network.measured.replay if network.measured else None,
             optimiser=self._scripts.optimiser,
             handover=self._scripts.first_model(device),
@@ -79,7 +80,9 @@ class StartMessages:
     def _edges(self) -> tuple[tuple[int, int], ...]:
         """All edges, if devices need them and cannot build the graph themselves."""
         experiment = self.experiment
-        are_needed = experiment.links_change or experiment.radio.contends
+        are_needed = (
+            experiment.links_change or experiment.radio.contends or experiment.radio.has_custom_channel
+        )
         return (
             tuple(self.network.graph.edges) if are_needed and not experiment.graph.has_edges_by_round else ()
         )
@@ -99,7 +102,8 @@ class StartMessages:
 
     @cached_property
     def _slots(self) -> tuple[int, ...]:
-        return self.network.colours if needs_all_slots(self.experiment) else ()
+        are_needed = needs_all_slots(self.experiment) or self.experiment.radio.has_custom_channel
+        return self.network.colours if are_needed else ()
 
     @cached_property
     def _mean_snrs_db(self) -> tuple[tuple[int, int, float, float], ...]:
@@ -151,7 +155,7 @@ class StartMessages:
         """Return what a device needs to know of its neighbours, with its row of the mixing matrix."""
         neighbours, experiment = [], self.experiment
         simulates_acks = experiment.aggregation.staleness_rounds and experiment.radio.acknowledged
-        to_neighbours = self.network.deliveries if simulates_acks else {}
+        to_neighbours = self.network.deliveries if simulates_acks or experiment.has_collective_calls else {}
         is_server = member.device < experiment.aggregation.num_servers
         for link in row(self.network, member.device):
             neighbour = self.members[link.neighbour]
@@ -171,6 +175,8 @@ class StartMessages:
                     position_m=link.position_m,
                     delivery=self.network.deliveries.get((link.neighbour, member.device)),
                     delivery_there=to_neighbours.get((member.device, link.neighbour)),
+                    interferers=self.network.interferers(link.neighbour, member.device),
+                    interferers_there=self.network.interferers(member.device, link.neighbour),
                     update_weight=ready.update_weight if ready and is_server else 1.0,
                 )
             )

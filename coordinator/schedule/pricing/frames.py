@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple
 
 import numpy as np
 
-from coordinator.schedule.pricing.segmentation import Segmentation
+from coordinator.schedule.pricing.segmentation import Segmentation, num_loss_units
 from protocol.arrays import Floats, Ints
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Modulation, Radio
@@ -219,7 +219,7 @@ class SimulatedLinks:
             return (
                 np.zeros((len(p), len(hops.senders)), np.intp),
                 p,
-                np.full_like(p, cut.num_packets / cut.num_frames),
+                np.full_like(p, num_loss_units(radio, cut)),
             )
         snrs_db = np.clip(self._snrs_db[:, used], _LOWEST_DB, _HIGHEST_DB)
         at = np.rint((snrs_db - _LOWEST_DB) / _STEP_DB).astype(np.intp)
@@ -242,6 +242,9 @@ class SimulatedLinks:
     def _draw_rounds(self, links: LinkSnrs, deliveries: Mapping[tuple[int, int], Delivery]) -> Floats:
         """Return the losses in a round of each equal part of the run, shape (num_draws, num_links)."""
         last_change = max(way.rounds[-1] for way in deliveries.values())
+        if self._experiment.radio.loss_file:  # all rounds are alike, so a short run must not limit the draws
+            ends = zip(links.senders.tolist(), links.receivers.tolist(), strict=True)
+            return 1 - np.array([[deliveries[way].ratio(0) for way in ends]])
         num_rounds = self._experiment.planned_rounds or last_change + 1
         self._num_draws = num_draws = min(self._num_draws, num_rounds)
         within = stream(self._experiment.seed, Purpose.PLANNING).random(num_draws)
@@ -306,7 +309,7 @@ def _losses_on_grid(
     """
     snrs_db = np.arange(_LOWEST_DB, _HIGHEST_DB + _STEP_DB / 2, _STEP_DB)
     losses = packet_losses(radio, 10 ** (snrs_db / 10), cut.packet_bits, tables)
-    packets = cut.num_packets / cut.num_frames
+    packets = num_loss_units(radio, cut)
     if not averaged:
         return losses, np.full_like(losses, packets)
     bits = np.array([BITS_PER_SYMBOL.get(m, 1) for m in permitted(radio)])  # the Shannon rate is the only one

@@ -113,6 +113,11 @@ def symbols_at(
     return Symbols(*(of_grid[below] * (1 - share) + of_grid[below + 1] * share for of_grid in on_grid))
 
 
+def num_loss_units(radio: Radio, cut: Segmentation) -> float:
+    """Return how many parts of a frame are lost independently: its packets, or only the whole message."""
+    return 1.0 if radio.loss_unit == "message" else cut.num_packets / cut.num_frames
+
+
 def _range_db(radio: Radio) -> tuple[float, float]:
     if radio.modulation == "shannon":
         return _SHANNON_DB
@@ -134,7 +139,7 @@ def _symbols_on_grid(
         rates = rates / airtime_share(radio, snr)
     packets = cut.num_packets / cut.num_frames
     sent = sum(p**k for k in range(attempts))
-    on_air = sum(1 - (1 - p**k) ** packets for k in range(1, attempts)) + np.ones_like(p)
+    on_air = sum(1 - (1 - p**k) ** num_loss_units(radio, cut) for k in range(1, attempts)) + np.ones_like(p)
     side_bits = cut.side_bits / cut.num_frames
     side = cut.side_bits * (side_symbols(radio, side_bits) / side_bits)
     # A retransmission has a header and a bitmap of its packets.

@@ -4,7 +4,7 @@ import numpy as np
 
 from node.radio.radio import RadioState
 from protocol.host.notes import warn
-from protocol.link.channel import TransmissionKey, apply_channel
+from protocol.link.channel import TransmissionKey, apply_channel, replay_channel
 from protocol.radio.shannon import airtime_share
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.notice import Position
@@ -46,6 +46,7 @@ def charge_model(
         counters.attempts += not sends
         return 0.0
     channel, data_s, acks_s = radio.links[neighbour], 0.0, 0.0
+    delivery = radio.deliveries_there[neighbour] if sends else channel.delivery
     mean_snr = 10 ** (channel.mean_snr_db(position.round, sender) / 10)
     for attempt in range(MAX_TRANSMISSIONS):
         # Each attempt has a new fade, or a deep one would never end.
@@ -53,9 +54,13 @@ def charge_model(
         key = TransmissionKey(fade, sender, 0, 0, modulation=modulation)
         snr, table = mean_snr * channel.gains(key, packets), radio.tables.get(modulation)
         key = key._replace(part=_FIRST_DRAW + position.call, attempt=attempt)
-        reception = apply_channel(
-            packets, radio.config, snr, key, seed=radio.seed, receiver=receiver, table=table
-        )
+        if delivery and radio.config.loss_file:
+            ratio = delivery.ratio(position.round)
+            reception = replay_channel(packets, radio.config, ratio, key, seed=radio.seed, receiver=receiver)
+        else:
+            reception = apply_channel(
+                packets, radio.config, snr, key, seed=radio.seed, receiver=receiver, table=table
+            )
         if radio.config.has_idealised_rate:
             # The lowest rate of the idealised radio is only a threshold of outage, and far too slow.
             data_s += float(access.each_airtime_s(packets, modulation) @ airtime_share(radio.config, snr))

@@ -107,6 +107,8 @@ class Gossip(Aggregator):
             row = self._radio.enter_round(round_)
             self._peers.begin_round(row.partners)
             self._arrived.expect({device: row.weights.get(device, 0.0) for device in row.partners})
+        elif self._radio.channel:
+            self._radio.channel.begin_planned(round_)
         if self._epoch != self._peers.epoch.number:
             self._epoch = self._peers.epoch.number
             self.method.begin_anew()

@@ -64,6 +64,8 @@ class Role(Aggregator):
 
     def begin_round(self, round_: int) -> None:
         """Keep the model from which this device trains."""
+        if channel := self._links.radio.channel:
+            channel.begin_planned(round_)
         self._begin_training(round_, is_chosen=self._peers.device in chosen(self._experiment, round_))
 
     def restart_round(self, round_: int) -> None:

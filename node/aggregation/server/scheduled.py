@@ -36,6 +36,7 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.participation import SERVER
 from protocol.link.access.medium_access import Access
 from protocol.link.access.star import Signalling, Star, Turn
+from protocol.link.quality import Quality
 from protocol.policy.decision import TOLERANCE
 from protocol.policy.state import Private
 from protocol.radio.hardware import hardware
@@ -51,6 +52,9 @@ _STATE_BYTES = 8 * len(Private._fields[1:])
 _SCHEDULE_BYTES = 8 * (len(Choice._fields[1:]) + 2)
 """Numbers are float64, and leave out the first field, which the receiver can infer. A client's choice is
 followed by the number of clients that train, by whether they have to report, and by values for its method."""
+_QUALITY_BYTES = 8 * 2 * len(Quality._fields)
+"""With a custom channel, a schedule ends with the quality of the client's uplink and downlink. Only the
+simulation needs it, so it takes no airtime."""
 
 
 class ScheduledRole(Role, ABC):
@@ -129,6 +133,8 @@ class ScheduledRole(Role, ABC):
     def _part_formats(self) -> dict[int, PartFormat]:
         formats = super()._part_formats()
         sizes = {Kind.STATE: _STATE_BYTES, Kind.SCHEDULE: _SCHEDULE_BYTES + self._values_bytes}
+        if self._radio.channel:
+            sizes[Kind.SCHEDULE] += _QUALITY_BYTES
         signalling = PartFormat(sizes | {Kind.PARAMETERS: 0}, formats[MODEL].layout)
         return formats | dict.fromkeys((SCHEDULE, TRAINING, END), signalling)
 
@@ -205,10 +211,15 @@ class SchedulingServer(ScheduledRole):
         self._sending = tuple(np.flatnonzero(decided.sends).tolist())
         self._signalling = Signalling.of(radio.grid.access, len(self._training))
         self._has_reports = policy.decider.is_private
+        if radio.channel:
+            radio.channel.begin_star(round_, self._sending, self._training)
         receivers: dict[tuple[Choice, bytes], list[int]] = {}
         for device in self._training:
             radio.counters(device)
             values = pack_values(policy.values_of(device)) if self._values_bytes else b""
+            if radio.channel:
+                both = [radio.quality(device, SERVER), radio.quality(SERVER, device)]
+                values += np.array(both, dtype="<f8").tobytes()
             receivers.setdefault((decided.of(device), values), []).append(device)
         for (choice, values), devices in receivers.items():
             numbers = [*choice[1:], len(self._training), self._has_reports]
@@ -311,7 +322,13 @@ class ScheduledClient(ScheduledRole):
             return
         sends, power_dbm, share, bits, steps, cpu_hz, num_clients, has_reports = _numbers(schedule)
         radio.choice = Choice(True, bool(sends), power_dbm, share, int(bits), int(steps), cpu_hz)
-        self._policy.received = unpack_values(schedule.payload[_SCHEDULE_BYTES:].tobytes())
+        self._policy.received = unpack_values(
+            schedule.payload[_SCHEDULE_BYTES:][: self._values_bytes].tobytes()
+        )
+        if radio.channel:
+            up, down = schedule.payload[-_QUALITY_BYTES:].view("<f8").reshape(2, -1).tolist()
+            me = self._peers.device
+            radio.channel.qualities = {(me, SERVER): Quality(*up), (SERVER, me): Quality(*down)}
         self._signalling = Signalling.of(radio.grid.access, int(num_clients))
         self._has_reports = bool(has_reports)
         radio.counters(SERVER)

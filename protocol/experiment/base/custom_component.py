@@ -19,7 +19,7 @@ PARTS = {
     "task": ("kind", "reward"),
     "training": ("optimiser", "schedule"),
     "graph": ("kind",),
-    "radio": ("path_loss", "fading", "transceiver"),
+    "radio": ("path_loss", "fading", "transceiver", "channel"),
     "log": ("sinks",),
     "aggregation": ("method", "rule", "correction"),
     "codec": ("kind", "parameters"),

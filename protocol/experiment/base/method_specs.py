@@ -136,7 +136,12 @@ class DeclaredMethod(BaseModel, frozen=True, extra="forbid"):
             T.OWN_FRAMES: self.per_neighbour,
             T.SAME_ROUND: is_irregular,
         }
-        breaks = {T.MEMORIES: is_irregular, T.ALL_SEND: self.optional, T.FIXED_LENGTH: self.variable}
+        breaks = {
+            T.MEMORIES: is_irregular,
+            T.ALL_SEND: self.optional,
+            T.KNOWN_SENDERS: self.optional,
+            T.FIXED_LENGTH: self.variable,
+        }
         return MethodSpec(
             num_vectors=self.num_vectors,
             state_vectors=(self.num_vectors * common, self.num_vectors * each),

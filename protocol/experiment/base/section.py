@@ -1,5 +1,6 @@
 """Base class of all sections of an experiment: a frozen model that refuses unknown keys."""
 
+import re
 from collections.abc import Iterator
 from typing import Annotated, Literal, Self, TypeAlias, TypeVar, get_args
 
@@ -28,6 +29,23 @@ OrFile: TypeAlias = Annotated[
     Annotated[_Words, Tag("word")] | Annotated[str, Tag("file name")],
     Discriminator(lambda value: "file name" if names_file(value) else "word"),
 ]
+
+
+def _number_or_file(value: object) -> str:
+    """Take a text for a file if it has a folder or an extension, which "0.5" and "2.5 %" have not."""
+    return "file name" if isinstance(value, str) and re.search(r"/\D|\.[A-Za-z]\w*$", value) else "number"
+
+
+NumberOrFile: TypeAlias = Annotated[
+    Annotated[_Number, Tag("number")] | Annotated[str, Tag("file name")], Discriminator(_number_or_file)
+]
+
+
+def is_table_file(key: str, value: object) -> bool:
+    """Say whether one of the settings that accept a table in place of a word or a number names a file."""
+    if key == "radio.packet_loss":
+        return _number_or_file(value) == "file name"
+    return key == "radio.packet_errors" and names_file(value)
 
 
 class Section(Documented):

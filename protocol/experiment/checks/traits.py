@@ -283,7 +283,9 @@ PARTS: tuple[Part, ...] = (
         "geometry",
         breaks=(T.MOVING_LINKS,),
     ),
-    Part("radio.interference = add", "avoid or none", needs=(T.FIXED_POSITIONS,)),
+    Part(
+        "radio.interference = add", "avoid or none", needs=(T.FIXED_POSITIONS,), breaks=(T.OWN_INTERFERENCE,)
+    ),
     # Policies
     *_policy_rows("policy.kind"),
     *_policy_rows("policy.power and policy.kind = none"),
@@ -372,6 +374,21 @@ PARTS: tuple[Part, ...] = (
         because={T.GOSSIP: Reason.MATHEMATICS},
     ),
     Part("radio.analog.power_limit = mean and radio.kind = analog", "peak", breaks=(T.PEAK_POWER,)),
+    Part(
+        "radio.channel = custom",
+        "built_in",
+        needs=(
+            T.ONE_HOP,
+            T.ONE_SERVER,
+            T.SAME_ROUND,
+            T.FRESH_UPDATES,
+            T.KNOWN_SENDERS,
+            T.OWN_INTERFERENCE,
+            T.SNRS,
+            T.ROUND_FADES,
+        ),
+        only=_is_digital,
+    ),
     Part("radio.cast = broadcast", "unicast", breaks=(T.OWN_FRAMES,), only=_is_digital),
     Part("radio.symmetric = true", "false", needs=(T.SAME_ROUND,), breaks=(T.ALL_PACKETS,), only=_is_digital),
     Part("radio.symmetric = false", "true", breaks=(T.KEEPS_MEAN,), only=_is_digital),
@@ -407,7 +424,7 @@ PARTS: tuple[Part, ...] = (
         "radio.access = aloha|csma",
         "tdma",
         needs=(T.ONE_SERVER, T.ALL_SEND, T.PACKETS, T.ONE_HOP, T.SAME_ROUND),
-        breaks=(T.PLAIN_UPLINKS, T.POLLING, T.DIVISIBLE_BAND, T.ANY_LENGTH),
+        breaks=(T.PLAIN_UPLINKS, T.POLLING, T.DIVISIBLE_BAND, T.ANY_LENGTH, T.OWN_INTERFERENCE),
         only=_is_on_air,
     ),
     Part("radio.access = parallel", "tdma", breaks=(T.ONE_BAND,)),

@@ -78,6 +78,7 @@ def gather_options(table: Table, written: Sequence[str] | None = None, folder: P
         taken = {one for part in parts for one in read_keywords(part, folder)}
         if "data.encoder" in own:  # a usual name of its first parameter
             taken.discard("text")
+        taken -= {key.partition(".")[2] for key in own}  # as in `def interfere(channel)`
         moved = {
             key: section.pop(key)
             for key in list(section)

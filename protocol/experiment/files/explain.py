@@ -123,7 +123,9 @@ def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
     if fault["type"] == "literal_error":
         return _with_hint(f"{given}: expected {_choices(fault, key)}", suggest_choice(key, value))
     if fault["type"].startswith(("greater", "less", "finite")) and (limits := limits_of(_field_at(loc))):
-        return f"{given}: must be {limits} {unit}".rstrip()
+        is_whole_model = key == "codec.packet_bytes" and fault["type"].startswith("less")
+        remedy = '; to lose whole updates, set radio.loss_unit = "message"' if is_whole_model else ""
+        return f"{given}: must be {limits} {unit}".rstrip() + remedy
     return f"{given}: {fault['msg'][:1].lower()}{fault['msg'][1:]}" + (f" [{unit}]" if unit else "")
 
 

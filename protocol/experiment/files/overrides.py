@@ -8,8 +8,8 @@ from pathlib import Path
 
 from protocol.components.loader import find_custom
 from protocol.errors import BadInput
-from protocol.experiment.base.condition import names_file
 from protocol.experiment.base.custom_component import PART_KEYS, is_custom
+from protocol.experiment.base.section import is_table_file
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
@@ -277,7 +277,7 @@ def _with_absolute_paths(key: str, value: Value) -> Value:
     match value:
         case str() if value and key in FILE_KEYS:
             return str(Path(value).absolute())
-        case str() if key == "radio.packet_errors" and names_file(value):
+        case str() if is_table_file(key, value):
             return str(Path(value).absolute())
         case str() if is_custom(value) and key in PART_KEYS:
             try:

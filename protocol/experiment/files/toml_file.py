@@ -111,6 +111,7 @@ def _files(experiment: Experiment) -> dict[str, str]:
         "graph.file": experiment.graph.file,
         "radio.snr_file": experiment.radio.snr_file,
         **({"radio.packet_errors": experiment.radio.error_file} if experiment.radio.error_file else {}),
+        **({"radio.packet_loss": experiment.radio.loss_file} if experiment.radio.loss_file else {}),
         **trace_files(experiment),
     }
 
@@ -128,6 +129,7 @@ def files_read(experiment: Experiment) -> dict[str, Path]:
         "graph.file": experiment.graph.kind == "edges",
         "radio.snr_file": experiment.radio.snr == "matrix",
         "radio.packet_errors": True,
+        "radio.packet_loss": True,
         **{key: key == trace_key(experiment) for key in TRACE_KINDS},
     }
     own = {key: file for key, name in custom_components(experiment).items() if (file := file_of(name))}

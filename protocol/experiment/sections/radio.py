@@ -13,7 +13,7 @@ from pydantic import Field
 from protocol.experiment.base.condition import FILE, When
 from protocol.experiment.base.custom_component import Options, OrCustom, is_custom, thaw
 from protocol.experiment.base.per_device import Each, PerDevice, least
-from protocol.experiment.base.section import OrFile, Section
+from protocol.experiment.base.section import NumberOrFile, OrFile, Section
 from protocol.experiment.sections.contention import Contention
 from protocol.experiment.sections.phy import PhySection, ofdm_code_rate
 from protocol.theory.fading_distributions import Fading, FadingKind, survival_probability
@@ -88,9 +88,13 @@ class Radio(Section):
     """Source of each link's mean signal-to-noise ratio (SNR). `geometry`: positions and path loss. `given`:
     `snr_db`. `matrix`: `snr_file`. `trace`: the measured delivery ratios of `trace.links` instead, which
     include all fading. `none`: links have no SNR, and `packet_loss` or `ber` gives their errors."""
-    packet_loss: Annotated[float, Field(ge=0, lt=1), When("snr = none")] = 0.0
+    packet_loss: Annotated[NumberOrFile[Annotated[float, Field(ge=0, lt=1)]], When("snr = none")] = 0.0
     """Probability that a packet is lost, independently on each link, in each direction and attempt. With
-    `symmetric`, gossip also leaves out the packet of the other direction: 36 % at a loss of 0.2."""
+    `symmetric`, gossip also leaves out the packet of the other direction: 36 % at a loss of 0.2. `FILE.csv`
+    gives each link its own probability, in the form of `snr_file`."""
+    loss_unit: Annotated[Literal["packet", "message"], When("snr = none or channel = custom")] = "packet"
+    """What a given loss hits: each `packet` on its own, or a whole `message` of any size, such as the update
+    of a client."""
     ber: Annotated[float, Field(ge=0, le=0.5), When("snr = none")] = 0.0
     """Bit error rate (BER): the probability that a bit flips, independently of all others. A packet of n bits
     is then lost with the probability 1 - (1 - ber)^n."""
@@ -220,13 +224,16 @@ class Radio(Section):
     """Cost of headers, acknowledgements, and the norms and running statistics of analog frames. `sent`: they
     take airtime and energy. `free`: they take neither, as most papers assume."""
     phy: Annotated[PhySection, When("radio.phy.kind != textbook")] = PhySection()
+    channel: Annotated[OrCustom[Literal["built_in"]], When("kind = digital")] = "built_in"
+    """The digital channel. A custom one turns a `hearsay.ChannelState`, which has the gains and the senders
+    of a round, into the `hearsay.LinkQuality` of each link: its SINR, bit error rate or loss."""
     transceiver: Annotated[OrCustom[Literal["inversion"]], When("kind = analog")] = "inversion"
     """Power control and receiver of the analog radio. `inversion` is truncated channel inversion with one
     antenna."""
     analog: Annotated[Analog, When("radio.kind = analog")] = Analog()
     contention: Annotated[Contention, When("radio.access = csma|aloha")] = Contention()
     options: Options = ()
-    """Options of a custom path loss or fading; a file has them beside its name."""
+    """Options of a custom path loss, fading, channel or transceiver; a file has them beside its name."""
 
     @property
     def has_snr(self) -> bool:
@@ -237,6 +244,16 @@ class Radio(Section):
     def error_file(self) -> str:
         """The file of `packet_errors`; empty if it names none."""
         return "" if self.packet_errors in ("formula", "sionna") else self.packet_errors
+
+    @property
+    def has_custom_channel(self) -> bool:
+        """Whether a user's function gives the quality of the digital links."""
+        return self.kind == "digital" and is_custom(self.channel)
+
+    @property
+    def loss_file(self) -> str:
+        """The file of `packet_loss`; empty if it names none."""
+        return self.packet_loss if isinstance(self.packet_loss, str) and self.snr == "none" else ""
 
     @property
     def fade(self) -> Fading:
@@ -324,6 +341,11 @@ class Radio(Section):
                 "radio.bad_packets = accept: radio.packet_loss does not say how many bits of a packet are "
                 "wrong; set radio.ber instead"
             )
+        if self.ber and self.loss_unit == "message":
+            yield "radio.loss_unit = message: radio.ber hits single bits; set radio.packet_loss instead"
+        if self.burst_packets and (self.loss_file or self.loss_unit == "message"):
+            other = "a file in radio.packet_loss" if self.loss_file else "radio.loss_unit = message"
+            yield f"radio.burst_packets: is not implemented with {other}; keep one of them"
         if 0 < self.burst_packets < 1:
             yield (f"radio.burst_packets = {self.burst_packets:g}: must be 0 (no bursts) or at least 1")
         elif self.burst_packets and self.burst_share > self.burst_packets / (self.burst_packets + 1):

@@ -11,8 +11,8 @@ from pydantic import TypeAdapter, ValidationError
 
 from protocol.components.loader import short
 from protocol.errors import BadInput
-from protocol.experiment.base.condition import names_file
 from protocol.experiment.base.custom_component import PART_KEYS
+from protocol.experiment.base.section import is_table_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.fields import fields_in
 from protocol.experiment.files.inactive import defaults
@@ -94,7 +94,7 @@ def _extended(requirement: Requirement, operator: str, value: object) -> Require
 
 def _validated(setting: str, value: object) -> object:
     """Return a value in the type that an experiment has; raises BadInput if the setting cannot have it."""
-    if setting == "radio.packet_errors" and names_file(value):
+    if is_table_file(setting, value):
         raise BadInput(f"require: {setting} = {value} is a path; list it in files")
     if setting in FILE_KEYS and value != "":
         raise BadInput(f'require: {setting} is a path; list it in files, or require "" to forbid it')

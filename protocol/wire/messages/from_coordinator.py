@@ -103,9 +103,14 @@ class Neighbour(Message):
     """Index of this device among the neighbour's neighbours, in ascending order."""
     position_m: tuple[float, float]
     delivery: Delivery | None = None
-    """With a link trace: share of the neighbour's packets that arrive at this device."""
+    """With a link trace or a file of losses: share of the neighbour's packets that arrive here."""
     delivery_there: Delivery | None = None
-    """The same for this device's packets, if it simulates the neighbour's ACKs (asynchronous gossip)."""
+    """The same for this device's packets, if it simulates ACKs: in asynchronous gossip, or exact means."""
+    interferers: tuple[tuple[int, float], ...] = ()
+    """If interference follows the senders of a round: the other devices in the neighbour's slot, each with
+    its interference-to-noise ratio here at full power."""
+    interferers_there: tuple[tuple[int, float], ...] = ()
+    """The same for this device's slot, at the neighbour."""
     update_weight: PositiveFloat = 1.0
     """For a server: as in the `Ready` of this client."""
 
@@ -263,7 +268,7 @@ class Start(Message):
     mean_snrs_db: tuple[tuple[NonNegativeInt, NonNegativeInt, float, float], ...] = ()
     """With a policy: the ends of every possible link, and the mean SNR of the signal of each at the other."""
     snr_matrix_db: tuple[tuple[float | None, ...], ...] = ()
-    """With sensing by power: all of `radio.snr_file`; None where a signal does not arrive."""
+    """With sensing by power or a custom channel: all of `radio.snr_file`; None where no signal arrives."""
     replay: Replay | None = None
     """Contacts or positions of all devices, if they come from a trace."""
     optimiser: ScriptOptimiser | None = None

@@ -1,5 +1,7 @@
 """Given packet losses, bit error rates and tables: the rates that runs measure, plans, and refusals."""
 
+from itertools import permutations
+
 import numpy as np
 import pytest
 from scipy.stats import binom
@@ -13,7 +15,7 @@ from protocol.experiment.sections.radio import Radio
 from protocol.link.channel import TransmissionKey, apply_channel
 from protocol.radio.link_budget import mean_packet_loss
 from protocol.wire.codecs.codec import Layout
-from tests.support.rehearsal import rehearse
+from tests.support.rehearsal import rehearse, with_settings
 from tests.support.server_runs import quadratic
 
 PACKET_BITS = 8 * 64
@@ -225,3 +227,69 @@ def test_links_outside_a_table_cause_a_warning(with_table, snr_db, said):
 def test_bad_tables_are_refused(with_table, text, setting, error):
     with pytest.raises(BadInput, match=error):
         with_table(text, setting)
+
+
+LOSSES = np.array([[0, 0.1, 0.5], [0.0, 0, 0.3], [0.7, 1.0, 0]])
+
+
+def with_loss_file(tmp_path, *settings, losses=LOSSES):
+    np.savetxt(tmp_path / "losses.csv", losses, delimiter=",")
+    file = f"radio.packet_loss={tmp_path / 'losses.csv'}"
+    return with_settings(file, "devices=3", "rounds=3", "model.hidden=[200]", *settings)
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "radio.symmetric=false",
+        "aggregation.kind=server",
+        "aggregation.staleness_rounds=1",
+        "aggregation.final_average=true",
+    ],
+)
+def test_each_link_has_the_loss_of_its_cell(tmp_path, setting):
+    experiment = with_loss_file(tmp_path, setting)
+    assert files_copied(experiment) == {"radio.packet_loss": tmp_path / "losses.csv"}
+    run = rehearse(experiment)
+    assert run.total("packets_corrupted") > 300
+    for a, b in permutations(range(3), 2):
+        packets = run.total("packets_sent", a, b) + run.total("packets_resent", a, b)
+        if "staleness" in setting:  # the last frames are not read
+            packets = packets // 3 * run.total("attempts", b, a)
+        assert_binomial(run.total("packets_corrupted", b, a), packets, LOSSES[a, b])
+
+
+def test_a_tree_avoids_the_lossy_link(tmp_path):
+    losses = [[0, 0.9, 0.1], [0.9, 0, 0.1], [0.1, 0.1, 0]]
+    settings = "aggregation.kind=tree", "radio.arq=selective_repeat"
+    run = rehearse(with_loss_file(tmp_path, *settings, losses=losses))
+    assert run.total("packets_sent", 0, 1) == 0 < run.total("packets_sent", 0, 2)
+
+
+@pytest.mark.parametrize(
+    ("losses", "error"),
+    [
+        (100 * LOSSES, "from 0 to 1 has 10; expected a probability"),
+        (np.nan * LOSSES, "has no number"),
+        (LOSSES[:2], "expected 3 of 3"),
+        (np.ones((3, 3)), "no link can deliver"),
+    ],
+)
+def test_a_bad_file_of_losses_is_refused(tmp_path, losses, error):
+    with pytest.raises(BadInput, match=error):
+        lay_out(with_loss_file(tmp_path, losses=losses))
+
+
+@pytest.mark.parametrize("is_by_link", [False, True])
+def test_a_message_arrives_whole_or_not_at_all(tmp_path, is_by_link):
+    settings = ["radio.loss_unit=message", "aggregation.kind=server", "codec.kind=int8", "rounds=30"]
+    settings += ["radio.packet_loss=0.3"] * (not is_by_link)
+    run = rehearse(with_loss_file(tmp_path, *settings, losses=np.full((3, 3), 0.3)))
+    lost = [link.packets_lost for own in run.reports.values() for one in own for link in one.links.values()]
+    assert set(lost) == {0, run.reports[1][0].links[0].packets_sent}
+    assert_binomial(np.count_nonzero(lost), len(lost), 0.3)
+
+
+def test_a_packet_for_a_whole_model_names_the_remedy():
+    with pytest.raises(BadInput, match='loss_unit = "message"'):
+        with_settings("codec.packet_bytes=130000")

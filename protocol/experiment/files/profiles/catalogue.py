@@ -8,8 +8,8 @@ from typing import Literal, NamedTuple
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from protocol.errors import BadInput, nearest
-from protocol.experiment.base.condition import names_file
 from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.base.section import is_table_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat, nested
 from protocol.experiment.files.resolve import Origins, names_key, resolve, settings_in
@@ -124,7 +124,7 @@ def _own(file: Path) -> Profile:
             )
         if key == KEY:
             raise BadInput(f"{where}: {KEY}: is not allowed in a profile; write based_on at its top")
-        if is_custom(value) or key.endswith("file") or (key == "radio.packet_errors" and names_file(value)):
+        if is_custom(value) or key.endswith("file") or is_table_file(key, value):
             raise BadInput(
                 f"{where}: {key}: a profile cannot refer to other files; move it into the experiment"
             )
