@@ -188,7 +188,7 @@ def check_options(section: str, parts: Mapping[str, str], options: Mapping[str, 
     for key, name in parts.items():
         file = file_of(name)
         for one in (file, *imported_files(file).values()) if file else ():
-            if custom_files.get(str(one)) not in (None, content_of(one)):
+            if custom_files.get(str(one)) not in (None, b"", content_of(one)):
                 raise BadInput(
                     f"{key} = {short(name)}: {one.name} was changed after it was loaded; restart Python, or "
                     f"the notebook's kernel"
@@ -452,7 +452,7 @@ def _module(name: str) -> ModuleType:
         return module
     if not name.endswith(".py"):
         module = import_module(name)
-        custom_files[str(module.__file__)] = b""
+        custom_files.setdefault(str(module.__file__), b"")
         return module
     return import_file(Path(name).absolute())
 
