@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from coordinator.results.history.history import History
 from coordinator.results.models import Strict
+from coordinator.results.summary.dead_links import explain_losses
 from coordinator.results.summary.outages import REMEDY, some
 from coordinator.results.summary.separation import MEETINGS, MIN_FAILURES, Cause, Link, Separation
 from coordinator.results.summary.unused_updates import unused_updates_of_run
@@ -12,7 +13,6 @@ from protocol.components.loader import short
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
-from protocol.experiment.sections.radio import Radio
 
 _CAUSES: dict[Cause, str] = {
     "network": "the real network delivered no frames on {links}; " + REMEDY,
@@ -27,13 +27,6 @@ _CAUSES: dict[Cause, str] = {
     "not_finite": 'no finite values arrived on {links}; use codec.kind = "float32"',
     "late": "all frames were late in simulated time on {links}; allow more time, or use a smaller codec",
     "unused": "no values were used on {links}; {remedy}",
-}
-_STRONGER_LINKS = {
-    "geometry": "raise radio.tx_power_dbm",
-    "given": "raise radio.snr_db",
-    "matrix": "raise the SNR in radio.snr_file",
-    "trace": "raise their SNR",
-    "none": "lower radio.packet_loss or radio.ber",
 }
 
 
@@ -87,7 +80,9 @@ def reach_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
         lines.append(_describe(run, experiment, separation, groups, cuts))
     elif len(alone := run.stayed) == 1 and not idle and (own := [one for one in cuts if one[0] in alone]):
         since = f"round {run.devices[alone[0]].last_mixed_round + 1} of {run.num_rounds}"
-        lines.append(f"{_named(alone)} trained alone after {since}: {_explain(experiment, separation, own)}")
+        lines.append(
+            f"{_named(alone)} trained alone after {since}: {_explain(run, experiment, separation, own)}"
+        )
     return (*of_settings, *lines, *_without_effect(run, experiment, separation))
 
 
@@ -138,7 +133,9 @@ def _idle_devices(
         elif device in cut_off:
             unheard.add(device)
     if unheard:
-        idle[_explain(experiment, separation, [one for one in cuts if one[1] in unheard])] = sorted(unheard)
+        idle[_explain(run, experiment, separation, [one for one in cuts if one[1] in unheard])] = sorted(
+            unheard
+        )
     return idle
 
 
@@ -170,11 +167,11 @@ def _describe(
     )
     since = f" after round {last + 1} of {run.num_rounds}" * (last >= 0)
     named = some([f"[{some([*map(str, group)])}]" for group in groups])
-    why = _explain(experiment, separation, cuts)
+    why = _explain(run, experiment, separation, cuts)
     return f"the devices split into {len(groups)} groups that did not learn together{since} ({named}): {why}"
 
 
-def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Link]) -> str:
+def _explain(run: History, experiment: Experiment, separation: Separation, cuts: Collection[Link]) -> str:
     """Return the most frequent cause of some cuts, with its links and its remedy."""
     if _memories_differ(experiment):  # unused links then need no other cut to explain them
         present = [one for one in cuts if separation.cuts[one] != "lost"]
@@ -191,18 +188,8 @@ def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Li
         if a < b or (b, a) not in links
     ]
     named = f"link{'s' * (len(names) > 1)} {some(names)}"
-    stronger = _remedy_for_losses(experiment.radio)
+    stronger = explain_losses(run, experiment, links) if cause == "radio" else ""
     return _CAUSES[cause].format(links=named, stronger=stronger, remedy=_remedy_for_unused(experiment))
-
-
-def _remedy_for_losses(radio: Radio) -> str:
-    if radio.kind != "analog":
-        return _STRONGER_LINKS[radio.snr]
-    if is_custom(radio.transceiver):
-        return f"check why radio.transceiver = {short(radio.transceiver)} keeps their senders silent"
-    if radio.fading == "none":  # only a sender without a path is silent
-        return _STRONGER_LINKS[radio.snr]
-    return "their senders were silent in fades, so lower radio.analog.gain_threshold"
 
 
 def _memories_differ(experiment: Experiment) -> bool:
