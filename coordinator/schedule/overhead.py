@@ -15,14 +15,13 @@ from protocol.experiment.experiment import Experiment
 from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.access.server_turns import uplink_layout
+from protocol.link.access.unused_slots import MIN_SHARE_OF_ROUND, has_fixed_slots, unused_slots_warning
 from protocol.link.channel import exchanges_s
 
 MAX_SHARE = 0.5
 """Side information beyond this share of the airtime causes a warning."""
 MAX_UNUSED_SHARE = 0.75
 """The same for unused slots. Waiting for the next superframe alone leaves up to half of them unused."""
-MIN_SHARE_OF_ROUND = 0.1
-"""Overhead below this share of a round with its computing is not worth one."""
 _OUTAGE_RATE = 0.01
 """The `radio.spectral_efficiency` of the profile `paper`."""
 
@@ -45,11 +44,16 @@ def overhead_warnings(grid: SlotGrid) -> Iterator[str]:
             f"side information ({what}) takes {side:.0%} of the airtime of a frame; "
             'radio.side_information = "free" leaves it out, as most papers do'
         )
-    is_fixed_shannon = radio.modulation == "shannon" and not radio.follows_capacity
+    is_fixed_shannon = radio.modulation == "shannon" and not radio.has_capacity_rate
     if is_fixed_shannon and radio.has_free_side_information and radio.spectral_efficiency <= _OUTAGE_RATE:
         yield (
             f"radio.spectral_efficiency = {radio.spectral_efficiency:g}: digital frames are sent at this "
             'low rate, which radio.profile = "paper" means only as the threshold of outage; raise it'
+        )
+    if radio.refresh and radio.has_free_side_information and radio.modulation != "shannon":
+        yield (
+            "radio.analog.refresh_rounds: the digital refreshes do not have the Shannon rate that papers "
+            'assume; for that, set radio.modulation = "shannon" and radio.rate = "adaptive"'
         )
     yield from _unused_slot_warnings(grid)
 
@@ -79,7 +83,6 @@ def _unused_slot_warnings(grid: SlotGrid) -> Iterator[str]:
     run unless they dominate its time.
     """
     experiment = grid.experiment
-    radio = experiment.radio
     causes = _causes_of_unused_slots(experiment)
     if not causes or experiment.is_evaluation:
         return
@@ -87,28 +90,20 @@ def _unused_slot_warnings(grid: SlotGrid) -> Iterator[str]:
     unused = 1 - used_s / exchange_s if 0 < exchange_s < inf else 0.0
     if not (unused > MAX_UNUSED_SHARE and _matters(experiment, unused, exchange_s)):
         return
-    remedies = list(causes.values())
-    if radio.access == "tdma" and not experiment.links_change:
-        remedies.append('set radio.access = "parallel"')
-    yield (
-        f"slots {' and '.join(causes)}, so {min(unused, 0.99):.0%} of their time is unused; "
-        f"to shorten a round, {', or '.join(remedies)}"
-    )
+    yield unused_slots_warning(experiment, causes, unused)
 
 
 def _causes_of_unused_slots(experiment: Experiment) -> dict[str, str]:
     """Return the reasons for which slots may stay empty, each with its remedy."""
     radio = experiment.radio
     has_server = experiment.aggregation.kind == "server"
-    reserves_rounds = experiment.links_change and not experiment.aggregation.staleness_rounds
-    has_slots = radio.access == "tdma" or (reserves_rounds and not radio.has_idealised_rate)
-    # A duty cycle is silent on purpose, and a server fits its slots to the decisions of a policy.
-    if radio.kind != "digital" or not has_slots or radio.duty_cycle < 1:
-        return {}
-    if has_server and experiment.has_decisions:
+    has_downlink = has_server and not experiment.aggregation.has_ideal_downlink
+    may_be_short = radio.kind == "digital" or (has_downlink and radio.has_capacity_rate)
+    # A duty cycle is silent on purpose.
+    if not (may_be_short and has_fixed_slots(experiment)) or radio.duty_cycle < 1:
         return {}
     causes = {}
-    if radio.follows_capacity:
+    if radio.has_capacity_rate:
         lowest = f"fit the lowest rate, radio.spectral_efficiency = {radio.spectral_efficiency:g}"
         causes[lowest] = "raise that rate"
     elif radio.rate == "adaptive":

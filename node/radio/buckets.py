@@ -56,6 +56,11 @@ class Bucket(FrameFormat):
         """The size of its payload, with the side information."""
         return self.side_bytes + self.layout.payload_bytes
 
+    @property
+    def max_values(self) -> int:
+        """The values that it has if its message has the declared length."""
+        return (self.frame if self.length else self.layout).num_values
+
     def shortened(self, length: int) -> "Bucket":
         """Return the bucket of a message with so many values. Only a frame of one bucket can be shortened."""
         if length == self.layout.num_values:

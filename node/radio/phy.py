@@ -27,6 +27,7 @@ from protocol.wire.choice import FULL_BITS, UNTUNED, Tuning
 from protocol.wire.codecs.codec import Layout, side_bytes
 from protocol.wire.codecs.rounded import on_air
 from protocol.wire.frame import MODULATION_OF, UNADAPTED, Adaptation, Header, Kind
+from protocol.wire.sent_sizes import SentSizes
 
 
 @dataclass(frozen=True)
@@ -51,6 +52,19 @@ class FrameFormat:
     def without_errors(self) -> Reception:
         """Its reception over an ideal channel."""
         return Reception(np.ones(self.layout.num_packets, dtype=np.bool_), 0)
+
+    @property
+    def max_values(self) -> int:
+        """The values that it has if its message has the declared length."""
+        return self.layout.num_values
+
+    @cached_property
+    def sizes(self) -> SentSizes:
+        """What one transmission of it adds to the sizes of a report."""
+        layout = self.layout
+        return SentSizes(
+            1, layout.num_packets, layout.num_values, self.max_values, layout.num_bits, layout.content_bits
+        )
 
     def on_air(self, tuning: Tuning) -> "FrameFormat":
         """Return the format with the packet sizes of the bits that a sender has chosen."""
@@ -153,6 +167,8 @@ class Phy:
             length=frame_format.length,
         )
         reached = self._peers.send(receivers, Kind.PARAMETERS, transmission.outgoing, stamp)
+        if self.radio.counts_sizes and not transmission.attempt:
+            self.radio.sent_sizes = SentSizes.sum((self.radio.sent_sizes, frame_format.sizes))
         if reached and passage:
             self.radio.ledger.wait_for_slot(start_air_s, start_air_s + passage.waited_s)
             sending_s = passage.sending_s(airtime_s, self._header_s(frame_format))
@@ -232,7 +248,7 @@ class Phy:
 
     def _adapt(self, transmission: Transmission, tuning: Tuning) -> Adaptation:
         """Return the airtime at an adaptive Shannon rate: each packet has the capacity of its worst link."""
-        if not self.config.follows_capacity:
+        if not self.config.has_capacity_rate:
             return UNADAPTED if tuning == UNTUNED else Adaptation(tuning=tuning)
         frame_format, access = transmission.frame_format, self._access(tuning)
         shares = airtime_share(self.config, np.min(self._snrs(transmission, "shannon", tuning), axis=0))

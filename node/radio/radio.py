@@ -21,6 +21,7 @@ from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sections.radio import Modulation
+from protocol.experiment.sized import has_variable_messages
 from protocol.link.access.contention import Medium
 from protocol.link.access.medium_access import (
     Access,
@@ -49,6 +50,7 @@ from protocol.topology.topology import Topology
 from protocol.wire.choice import UNTUNED, Choice, Tuning
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.messages.from_coordinator import Start
+from protocol.wire.sent_sizes import SentSizes
 
 
 @dataclass(frozen=True)
@@ -125,6 +127,10 @@ class RadioState:
         self.values_out_of_range = 0
         """Values of this round's frames that the codec could not represent."""
         self.analog_log = AnalogLog()
+        is_judged = self.config.has_free_side_information or has_variable_messages(experiment)
+        self.counts_sizes = is_judged and self.config.kind != "ideal"
+        self.sent_sizes: SentSizes | None = None
+        """Those of this round, if it `counts_sizes`."""
         self.transceiver_memory: dict[Any, Any] = {}
         self.tables: dict[Modulation, PacketErrorTable] = {
             table.modulation: table
@@ -319,6 +325,7 @@ class RadioState:
         if not self.row.is_awake:
             own = replace(own, idle_power_w=self._experiment.device.sleep_power_w)
         self.ledger, self._counters = Ledger(own), defaultdict(LinkCounters)
+        self.sent_sizes = None
         self.values_out_of_range = 0
         self.analog_log = AnalogLog()
 

@@ -100,6 +100,7 @@ class Reporter:
         tally, stages = self._radio.tally(), self._watch.stages()
         evaluation_wall_s = self._watch.evaluation_wall_s
         choice, policy_values = self._radio.choice, self._radio.policy.logged if self._radio.policy else {}
+        sent_sizes = self._radio.sent_sizes
         analog_values = self._radio.analog_log.values()
         sources, has_effect = self._radio.sources.take(), self._radio.sources.has_effect
         absent = {  # they have no address until they join, and no frame is expected of them
@@ -143,6 +144,7 @@ class Reporter:
                 choice=choice,
                 policy_values=policy_values,
                 analog_values=analog_values,
+                sent_sizes=sent_sizes,
             )
 
         return PendingReport(

@@ -14,6 +14,7 @@ from protocol.radio.analog_values import BUILT_IN
 from protocol.wire.class_counts import ClassReport
 from protocol.wire.link_counts import LINK_COUNTS, RunningCounts
 from protocol.wire.messages.from_device import LinkReport, Report, RoundCost, Stages
+from protocol.wire.sent_sizes import SentSizes
 
 _SUMMED = (*LINK_COUNTS, "tx_air_s", "tx_j", "rx_j")
 _STAGES = attrgetter(*Stages.model_fields)
@@ -139,6 +140,7 @@ class DeviceTotals:
     """None without a policy."""
     analog: dict[str, ValueTotals] = field(default_factory=dict)
     """The built-in values of the analog radio, by name."""
+    sent_sizes: SentSizes | None = None
 
     def add(self, report: Report) -> None:
         """Add the report of a round."""
@@ -202,6 +204,8 @@ class DeviceTotals:
         self.bytes_sent += rounds.bytes_sent
         self.deadlines_missed += rounds.deadlines_missed
         self.values_out_of_range += rounds.values_out_of_range
+        if rounds.sent_sizes:
+            self.sent_sizes = SentSizes.sum((self.sent_sizes, rounds.sent_sizes))
         self.loss = self.loss if rounds.loss is None else rounds.loss
         self.faults.update(rounds.faults)
         self.metrics |= rounds.metrics

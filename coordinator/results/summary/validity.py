@@ -13,6 +13,7 @@ from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.history.history import History
 from coordinator.results.summary.analog_costs import analog_cost_warnings
 from coordinator.results.summary.evaluation_cost import slow_evaluation_warnings
+from coordinator.results.summary.frame_sizes import frame_size_warnings
 from coordinator.results.summary.loop_lengths import loop_warnings
 from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
@@ -66,6 +67,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_spent_server(run, experiment),
         *unspent_budgets_of_run(run, experiment),
         *analog_cost_warnings(run, experiment),
+        *frame_size_warnings(run, experiment),
         *loop_warnings(run, experiment),
         *slow_evaluation_warnings(run, experiment),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),

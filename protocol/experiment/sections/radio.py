@@ -33,6 +33,10 @@ MIN_SEND_PROBABILITY = 1e-6
 """Lowest probability of transmitting; a truncation threshold with a lower one is refused."""
 
 _PACKETS = "kind = digital or radio.analog.refresh_rounds != 0"
+_PACKETS_OR_SHANNON_DOWNLINK = (
+    f"{_PACKETS} or aggregation.kind = server",
+    f"{_PACKETS} or unless modulation = bpsk|qpsk|qam16|qam64|qam256",
+)
 _TEXTBOOK = "radio.phy.kind = textbook"
 _CONSTELLATION = "radio.phy.kind = textbook|ofdm"
 _NOT_REAL = "unless radio.phy.kind = oqpsk|gfsk|ofdm|chirp"
@@ -147,7 +151,10 @@ class Radio(Section):
     if the capacity log2(1 + SNR) of its fade is below `spectral_efficiency`."""
     spectral_efficiency: Annotated[float, Field(ge=1e-3, le=20), When("modulation = shannon")] = 2.0
     """The fixed rate, or the lowest adaptive rate, in bit/s/Hz. Slots and budgets are planned for it."""
-    rate: Annotated[Literal["fixed", "adaptive"], When(_PACKETS, _CONSTELLATION)] = "fixed"
+    rate: Annotated[
+        Literal["fixed", "adaptive"],
+        When(*_PACKETS_OR_SHANNON_DOWNLINK, f"{_CONSTELLATION} or kind = analog"),
+    ] = "fixed"
     """Rate adaptation. `fixed`: always use `modulation`. `adaptive`: for each frame, use the fastest
     modulation that meets `target_packet_loss`; with `modulation = "shannon"`, send at the capacity of the
     fade."""
@@ -285,9 +292,14 @@ class Radio(Section):
         return not self.is_real or self.phy.kind == "ofdm"
 
     @property
+    def has_capacity_rate(self) -> bool:
+        """Whether digital frames have the rate of their fade's capacity, also beside an analog uplink."""
+        return self.modulation == "shannon" and self.rate == "adaptive"
+
+    @property
     def follows_capacity(self) -> bool:
-        """Whether packets are sent at the capacity of their fade."""
-        return self.modulation == "shannon" and self.rate == "adaptive" and self.kind == "digital"
+        """Whether the radio is digital, and sends its packets at the capacity of their fade."""
+        return self.has_capacity_rate and self.kind == "digital"
 
     @property
     def has_idealised_rate(self) -> bool:

@@ -34,7 +34,7 @@ from protocol.link.access.rhythm import (
 from protocol.link.access.server_turns import ServerTurns, uplink_layout
 from protocol.link.airtime import Airtime
 from protocol.radio.hardware import Hardware
-from protocol.radio.modulation import ROBUST, permitted
+from protocol.radio.modulation import BITS_PER_SYMBOL, ROBUST, permitted
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import STATS_BITS
 
@@ -117,7 +117,13 @@ class Access(Airtime):
     @cached_property
     def attempt_s(self) -> float:
         """Time from one attempt to the next, without pauses; fades follow this planned time."""
-        return self.superframe_s if self.num_slots else self.uplink_s + self.data_turn_s + self.ack_turn_s
+        if self.num_slots:
+            return self.superframe_s
+        data_s = self.data_turn_s
+        if self.uplink and self.radio.has_capacity_rate:
+            # The fades of the analog uplink need a typical round, which the lowest rate does not give.
+            data_s *= self.radio.spectral_efficiency / BITS_PER_SYMBOL["qpsk"]
+        return self.uplink_s + data_s + self.ack_turn_s
 
     def data_offset_s(self, slot: int, turn: int) -> float:
         """Return the start of a turn of a data slot, from the start of the superframe."""
@@ -321,7 +327,8 @@ def plan_turns(
 
 def _with_downlink(uplink: Access, layout: Layout, *, is_ideal: bool) -> Access:
     """Append the downlink to a server's analog uplink: one uncoded broadcast at `radio.modulation`."""
-    radio = uplink.radio.model_copy(update={"rate": "fixed", "code_rate": 1.0, "cast": "broadcast"})
+    rate = "adaptive" if uplink.radio.has_capacity_rate else "fixed"
+    radio = uplink.radio.model_copy(update={"rate": rate, "code_rate": 1.0, "cast": "broadcast"})
     access = replace(uplink, radio=radio, data_turns=1, uplink=uplink, has_ideal_downlink=is_ideal)
     return replace(access, data_turn_s=0.0 if is_ideal else access.frame_airtime_s(layout, radio.modulation))
 

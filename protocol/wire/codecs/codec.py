@@ -208,6 +208,11 @@ class Layout:
         """Bits on the air of all packets."""
         return int(self.packet_bits.sum())
 
+    @cached_property
+    def content_bits(self) -> int:
+        """Bits that a paper would count: numbers and any indices, but no checksums, scales or padding."""
+        return 8 * self.body_bytes
+
     def body(self, payload: Bytes) -> npt.NDArray[np.generic]:
         """Return a view of the numbers of a payload, shape (num_values,)."""
         return payload[: self.body_bytes].view(self.body_dtype)

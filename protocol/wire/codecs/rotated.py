@@ -92,6 +92,11 @@ class RotatedLayout(DifferenceLayout):
         """Bytes of all blocks."""
         return self._num_blocks * self._block_bytes
 
+    @cached_property
+    def content_bits(self) -> int:
+        """Bits of the numbers, without the zeros that fill the last block."""
+        return self.num_values * self.bits
+
     @property
     def settling_steps(self) -> int:
         """Each packet leaves 60, 34 or 11 % of the difference; so many leave less than 1 %."""

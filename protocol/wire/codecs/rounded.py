@@ -25,6 +25,12 @@ class _RoundedLayout(Layout):
     bits: int = field(kw_only=True)
 
     @cached_property
+    def content_bits(self) -> int:
+        """Bits of the rounded numbers and the scalars."""
+        num_scalars = self.num_packets * self.scalars_per_packet
+        return (self.num_values - num_scalars) * self.bits + num_scalars * FULL_BITS
+
+    @cached_property
     def packet_bits(self) -> Int64s:
         """Bits on the air of each packet, in whole bytes, and never more than with float32."""
         numbers = self.values_of_each() - self.scalars_per_packet

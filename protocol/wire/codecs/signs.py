@@ -95,6 +95,11 @@ class SignLayout(Layout):
         """Bytes of all blocks."""
         return self._bytes_before(self.num_values)
 
+    @cached_property
+    def content_bits(self) -> int:
+        """Bits of the signs and their positions."""
+        return 8 * (self.body_bytes - _SCALE_BYTES * -(-self.num_values // self.block_values))
+
     def num_operations(self, num_neighbours: int) -> float:
         """Return the arithmetic operations to compress an update, and to apply it and the neighbours'."""
         per_sign = (2 + num_neighbours) * _OPERATIONS_PER_SIGN

@@ -91,6 +91,11 @@ class SplitLayout(Layout):
         """Bits on the air of each packet, shape (num_packets,)."""
         return np.concatenate([section.layout.packet_bits for section in self.sections])
 
+    @cached_property
+    def content_bits(self) -> int:
+        """Bits of the numbers of both sections."""
+        return sum(section.layout.content_bits for section in self.sections)
+
     def values(self, packet: int) -> slice:
         """Return the slice of the num_values numbers that a packet carries."""
         first = self.parameters

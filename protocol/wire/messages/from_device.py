@@ -19,6 +19,7 @@ from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.base import PROTOCOL_VERSION, Flops, Message, Working, describe_error
 from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
 from protocol.wire.messages.validation import SiteVerdict
+from protocol.wire.sent_sizes import SentSizes
 from protocol.wire.sources import Source
 from protocol.wire.traffic import LinkTraffic, Route
 
@@ -271,6 +272,8 @@ class Report(Message):
     """The values that the policy added to its decision, by device; a server reports those of all."""
     analog_values: dict[str, float] = Field(default_factory=dict)
     """The aggregation error of its analog sums (analog_values.py), and what its transceiver has logged."""
+    sent_sizes: SentSizes | None = None
+    """Only with free side information, or with messages of variable length."""
     warnings: Warnings = ()
     steps_hash: str = ""
     """Of a script, in the first round whose steps changed its parameters: a hash of the result."""

@@ -4,6 +4,7 @@ The norms of updates are not known in advance: each is taken as proportional to 
 """
 
 from collections.abc import Mapping
+from functools import lru_cache
 from math import isnan
 
 import numpy as np
@@ -16,6 +17,7 @@ from protocol.experiment.sized import sizes_of
 from protocol.link.access.medium_access import NORM_BITS, Access, num_blocks, statistics_airtime_s
 from protocol.link.access.server_turns import uplink_layout
 from protocol.radio.analog import Signal, truncated_inversion
+from protocol.radio.shannon import mean_airtime_share
 from protocol.random_streams import Purpose, stream
 from protocol.theory.fading_distributions import equally_likely_gains
 
@@ -36,6 +38,8 @@ class AnalogRounds:
         self._norms_s = access.side_airtime_s(NORM_BITS * num_blocks(experiment.radio, layout))
         self._announced_s = self._norms_s + statistics_airtime_s(access, layout)
         self._snrs = {d: 10 ** (link["mean_sinr_db"][SERVER] / 10) for d, link in graph[SERVER].items()}
+        self._downlink_snrs = {d: 10 ** (link["mean_sinr_db"][d] / 10) for d, link in graph[SERVER].items()}
+        self._downlink_s = lru_cache(maxsize=256)(self._mean_downlink_s)
         sizes = sizes_of(experiment) if experiment.training.device_weights == "samples" else None
         self._weights = sizes or [1] * experiment.devices
         self._gains = equally_likely_gains(experiment.radio.fade)
@@ -61,10 +65,21 @@ class AnalogRounds:
             tx_s[SERVER] += self._norms_s
             rx_s[group] += self._norms_s
         if down:
-            end_s = access.data_start_s(end_s, 0, 0) + access.data_turn_s
-            tx_s[SERVER] += access.data_turn_s
-            rx_s[down] += access.data_turn_s
+            downlink_s = self._downlink_s(tuple(down))
+            end_s = access.data_start_s(end_s, 0, 0) + downlink_s
+            tx_s[SERVER] += downlink_s
+            rx_s[down] += downlink_s
         return np.maximum(ready_s, end_s), self._tx_w * tx_s, self._rx_w * rx_s
+
+    def _mean_downlink_s(self, receivers: tuple[int, ...]) -> float:
+        """Return the airtime of the downlink, whose rate may follow the fade of its weakest receiver."""
+        access = self._access
+        if access.has_ideal_downlink or not access.radio.has_capacity_rate:
+            return access.data_turn_s
+        snrs = np.array([self._downlink_snrs[device] for device in receivers])
+        [share] = mean_airtime_share(access.radio, snrs, np.zeros(1, dtype=np.intp))
+        header_s = access.side_airtime_s(0)
+        return header_s + float(share) * (access.data_turn_s - header_s)
 
     def _mean_shares(self, group: list[int]) -> Floats:
         """Return the share of full power of clients that send together, as a mean over some fades."""

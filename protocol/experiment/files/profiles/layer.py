@@ -120,13 +120,14 @@ def check_effect(
 def _has_capacity(written: dict[str, object]) -> bool:
     """Say whether settings have digital links with an SNR, from which a Shannon rate follows.
 
-    The digital downlink and refresh of an analog radio have a fixed rate, which would be the lowest one.
+    An analog radio has one in the downlink of a server. The refreshes of analog gossip keep their modulation.
     """
     settings: dict[str, object] = {}
     for key, value in written.items():
         settings |= implied_by(key, written) if value != "" else {}
     settings |= written
-    return settings.get("radio.kind") != "analog" and settings.get("radio.snr") not in ("trace", "none")
+    has_digital_links = settings.get("radio.kind") != "analog" or settings.get("aggregation.kind") == "server"
+    return has_digital_links and settings.get("radio.snr") not in ("trace", "none")
 
 
 def _with_status(profile: Profile, keys: Sequence[str], status: str) -> list[str]:
