@@ -44,6 +44,7 @@ def check_poolable(experiment: Experiment) -> None:
         "training.local_steps = adaptive": experiment.training.is_adaptive,
         "training.local_wall_s": experiment.training.is_timed,
         "task.kind = grpo": experiment.task.kind == "grpo",
+        "budget.harvest_joules": experiment.budget.recharges,
         **{f"budget.{limit}": True for limit in experiment.budget.limited},
     }
     if setting := next((setting for setting, is_so in unknown.items() if is_so), ""):

@@ -18,6 +18,7 @@ from protocol.arrays import Bools, Floats
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, learners
+from protocol.link.budgets.battery import charge_and_capacity_j
 from protocol.link.channel import frame_layout
 from protocol.policy.channels import Channels
 from protocol.policy.decider import Decider
@@ -164,8 +165,10 @@ class PolicyTrial:
         empty, found = self._devices(now.empty), {}
         for device, hardware in enumerate(fleet(self._experiment)):
             share = 0.0 if device in empty else (1 - round_ / self._num_rounds) ** (1 + device % 3)
-            left_j = share * hardware.budget_j if isfinite(hardware.budget_j) else inf
-            spent_j = hardware.budget_j - left_j if isfinite(left_j) else round_ * hardware.local_step_j
+            charge_j, _ = charge_and_capacity_j(self._experiment, device)
+            initial_j = min(hardware.budget_j, charge_j)
+            left_j = share * initial_j if isfinite(initial_j) else inf
+            spent_j = initial_j - left_j if isfinite(left_j) else round_ * hardware.local_step_j
             trained = devices.trained.get(device, Private())
             found[device] = trained._replace(energy_left_j=left_j, energy_spent_j=spent_j)
         return found

@@ -228,6 +228,8 @@ class Averager:
             self._observe_effect()
         self.watch.set_aside("wait", pass_turn())
         self.heartbeats.begin(round_ + 1)
+        if self.radio.battery:
+            self.radio.battery.end_round(round_, self.radio.ledger)
         self.planner.record_exchange(round_, outcome.mean_stats)
         self.planner.end_server_round(
             round_, self.aggregator.max_energy_j, server_has_left=outcome.server_has_left
@@ -283,6 +285,7 @@ class Averager:
     def resume(self, start: Resume) -> int:
         """Continue an interrupted run, or join one from which this device was lost; return the next round."""
         round_ = start.rounds
+        known_j = self.radio.spent_j
         self.faults.first_round = start.faults_from
         if start.parameters:
             self.radio.catch_up(start.air_s, start.spent_j)
@@ -295,6 +298,8 @@ class Averager:
             round_ = max(round_, header.round)
             self.faults.first_round = min(start.faults_from, round_ + 1)
             self.collective.reducer.joined_round = round_
+        if self.radio.battery:
+            self.radio.battery.catch_up(round_, self.radio.spent_j - known_j)
         if self.secure:  # x is the donor's model, or that of a checkpoint between two rounds
             self.secure.accept_model()
         if start.anew or start.joins:

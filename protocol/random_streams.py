@@ -54,6 +54,7 @@ class Purpose(IntEnum):
     SLEEP = 62
     POLICY = 80
     POLICY_ROUNDING = 81
+    HARVEST = 82
 
 
 class _Key(ISeedSequence):

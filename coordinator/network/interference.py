@@ -59,7 +59,7 @@ class Interference:
 
 def follows_senders(experiment: Experiment) -> bool:
     """Say whether senders or powers may change from round to round, and devices can account for that."""
-    is_known = not experiment.aggregation.staleness_rounds
+    is_known = not (experiment.aggregation.staleness_rounds or experiment.budget.recharges)
     return experiment.radio.kind == "digital" and experiment.links_change and is_known
 
 
@@ -68,6 +68,7 @@ def why_senders_are_unknown(experiment: Experiment) -> str:
     aggregation = experiment.aggregation
     method = method_of(experiment)
     causes = {
+        "budget.harvest_joules": experiment.budget.recharges,
         "radio.kind = analog and a policy or a changing graph": experiment.radio.kind == "analog"
         and experiment.links_change,
         "aggregation.staleness_rounds": aggregation.staleness_rounds,

@@ -209,6 +209,11 @@ def policy_warnings(inputs: CostInputs, access: Access) -> Iterator[str]:
     """Yield that the plan gives upper bounds, and the worst case of what a policy can make more costly."""
     experiment, network = inputs.experiment, inputs.network
     policy, radio = experiment.policy, experiment.radio
+    if experiment.budget.recharges:
+        yield (
+            "budget.harvest_joules: this plan assumes that no battery runs low; a device that harvests less "
+            "than a round costs will rest in some rounds, and spend less"
+        )
     if not policy.is_active:
         return
     setting = (

@@ -5,18 +5,22 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from protocol.arrays import Bools, Floats
 from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import SERVER
+from protocol.host.notes import warn
 from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import training_s
 from protocol.link.access.round_slots import Decided
 from protocol.link.access.server_turns import uplink_layout
 from protocol.policy.channels import Channels
 from protocol.policy.decider import Decider
-from protocol.policy.decision import Decisions
+from protocol.policy.decision import TOLERANCE, Decisions
 from protocol.policy.frames import Frames
 from protocol.policy.limits import Limits
+from protocol.policy.round_energy import RoundEnergy
 from protocol.policy.state import Private, RoundState
 from protocol.radio.hardware import fleet
 from protocol.topology.links import Links
@@ -39,12 +43,40 @@ class DevicePolicy:
         self._channels = Channels(experiment, frames, start.mean_snrs_db, Places(experiment, start.replay))
         self.limits = Limits.of(experiment, access.bandwidth_hz)
         self.decider = Decider(experiment, self.limits)
+        self.energy: RoundEnergy | None = None
+        """None unless batteries recharge."""
+        if experiment.budget.recharges:
+            self.energy = RoundEnergy(experiment, self.limits, self._channels, layout)
+        self._has_warned = False
         self.trained = Private()
         """Loss and update norm of this device's latest local steps."""
         self.decided: Decisions | None = None
         """The decision of this round, if this device knows that of all devices."""
         self.received: dict[str, float] = {}
         """On a client: the values that the policy has added for it in this round."""
+
+    @property
+    def is_private(self) -> bool:
+        """Whether decisions depend on values that only a device itself knows, such as its battery."""
+        return self.decider.is_private or self.energy is not None
+
+    def within_batteries(self, round_: int, decided: Decisions, private: Mapping[int, Private]) -> Decisions:
+        """Return a server's decision without the devices whose batteries cannot pay for it."""
+        if self.energy is None:
+            return decided
+        devices = np.arange(self._experiment.devices)
+        levels_j = np.array([private.get(device, Private()).battery_j for device in devices.tolist()])
+        is_low = _lacks(levels_j, self.energy.with_server(round_, decided))
+        decided = decided.resting(is_low & (devices != SERVER))
+        if not (is_low[SERVER] and _lacks(levels_j, self.energy.with_server(round_, decided))[SERVER]):
+            return decided
+        if decided.trains[devices != SERVER].any() and not self._has_warned:
+            self._has_warned = True
+            warn(
+                "all clients rested in rounds that the server's battery could not pay for; to give it mains "
+                "power, begin a list in budget.joules with inf"
+            )
+        return decided.resting(np.ones_like(is_low))
 
     def values_of(self, device: int) -> dict[str, float]:
         """Return the values that the policy has added for a device in this round."""
@@ -97,6 +129,11 @@ class DevicePolicy:
         )
 
 
+def _lacks(level_j: Floats | float, needed_j: Floats | float) -> Bools:
+    """Say whether a battery is too low. One that holds exactly enough must not fail by rounding."""
+    return np.asarray(level_j < needed_j * (1 - TOLERANCE))
+
+
 class GossipDecision(NamedTuple):
     """The result of the policy in a round of gossip."""
 
@@ -104,7 +141,7 @@ class GossipDecision(NamedTuple):
     """Those of the graph, before the decision."""
     choice: Choice
     decided: Decided | None
-    """None if the policy reads private values, so that a device knows only its own choice."""
+    """None if private values or batteries decide, so that a device knows only its own choice."""
 
 
 class GossipPolicy:
@@ -135,10 +172,25 @@ class GossipPolicy:
         while decider.next_round < round_ and not decider.is_private:
             self._call(decider.next_round, own)
         links, found = self._call(round_, own)
-        self._policy.decided = None if decider.is_private else found
+        self._policy.decided = None if self._policy.is_private else found
         if not (self._repeated and self._repeated[0] is found and self._repeated[1].links is links):
             self._repeated = found, self._for_device(round_, links, found)
         return self._repeated[1]
+
+    def within_battery(self, round_: int, level_j: float, round_s: float) -> Choice:
+        """Return the latest choice, or rest if the battery cannot pay for it in a round of round_s."""
+        policy = self._policy
+        assert self._repeated is not None
+        assert policy.energy is not None
+        found, (links, choice, _) = self._repeated
+        matrix = policy.state(round_, {}, links).links
+        is_common = not policy.decider.is_private
+        needed_j = policy.energy.in_gossip(
+            round_, self._device, matrix, found, is_common=is_common, round_s=round_s
+        )
+        if _lacks(level_j, needed_j):
+            return choice._replace(trains=False, sends=False, local_steps=0)
+        return choice
 
     def _for_device(self, round_: int, links: Links, found: Decisions) -> GossipDecision:
         decider, choice = self._policy.decider, found.of(self._device)
@@ -150,7 +202,7 @@ class GossipPolicy:
                 f"{self._device}: sends = False depends on private values, but radio.access = "
                 f"{self._experiment.radio.access} must know all senders; use tdma"
             )
-        return GossipDecision(links, choice, None if decider.is_private else self._decided(links, found))
+        return GossipDecision(links, choice, None if self._policy.is_private else self._decided(links, found))
 
     def _call(self, round_: int, own: Private) -> tuple[Links, Decisions]:
         links = self._static or self._topology.at(round_)

@@ -11,6 +11,7 @@ from typing import Any
 
 from node.learning.training import Trained
 from node.radio.analog_log import AnalogLog
+from node.radio.harvest import create_battery
 from node.radio.policy import DevicePolicy, GossipPolicy
 from node.radio.round_channel import RoundChannel
 from node.radio.source_log import SourceLog
@@ -122,6 +123,7 @@ class RadioState:
             self.medium = medium_of(experiment, access, ways, power)
         self.hardware = hardware(experiment, device)
         self.ledger = Ledger(self.hardware)
+        self.battery = create_battery(experiment, device)
         self._counters = defaultdict[int, LinkCounters](LinkCounters)
         self.sources = SourceLog(experiment, device)
         self.values_out_of_range = 0
@@ -216,6 +218,8 @@ class RadioState:
             state["policy"] = self.policy.state_dict()
         if self.channel and self.channel.custom:
             state["channel"] = self.channel.custom.state_dict()
+        if self.battery:
+            state["battery"] = self.battery.state_dict()
         if self.transceiver_memory:
             state["transceiver"] = deepcopy(self.transceiver_memory)
         return state
@@ -229,6 +233,8 @@ class RadioState:
         self.transceiver_memory = deepcopy(state.get("transceiver", {}))
         if self.channel and self.channel.custom and "channel" in state:
             self.channel.custom.load_state_dict(state["channel"])
+        if self.battery and "battery" in state:
+            self.battery.load_state_dict(state["battery"])
         if self.policy and "policy" in state:
             self.policy.load_state_dict(state["policy"])
 
@@ -236,8 +242,11 @@ class RadioState:
     def private(self) -> Private:
         """What a policy may learn of this device alone."""
         assert self.policy is not None
-        left_j = self.hardware.budget_j - self.spent_j
-        return self.policy.trained._replace(energy_left_j=left_j, energy_spent_j=self.spent_j)
+        battery_j = self.battery.level_j if self.battery else inf
+        left_j = min(self.hardware.budget_j - self.spent_j, battery_j)
+        return self.policy.trained._replace(
+            energy_left_j=left_j, energy_spent_j=self.spent_j, battery_j=battery_j
+        )
 
     @property
     def tuning(self) -> Tuning:
@@ -278,6 +287,9 @@ class RadioState:
         self._planned = round_, links, decided
         found = self._rounds.of(round_, links, self.air_s, decided)
         access, slots, self._round_end_air_s, self.medium, self.announcing_s = found
+        if self.battery and self._gossip_policy:
+            round_s = self._round_end_air_s - self.air_s
+            self.choice = self._gossip_policy.within_battery(round_, self.battery.level_j, round_s)
         links = decided.links if decided else links
         if self.channel:
             self.channel.begin_changing(round_, links, slots)

@@ -28,7 +28,7 @@ from protocol.host.notes import say, take_warnings, warn
 from protocol.host.storage.run_files import SAMPLE, parameters_file
 from protocol.random_streams import Purpose, stream
 from protocol.wire.messages.from_coordinator import Welcome
-from protocol.wire.messages.from_device import Calibration, Report, Stages, consensus_sample_size
+from protocol.wire.messages.from_device import Calibration, Charge, Report, Stages, consensus_sample_size
 from protocol.wire.training_metrics import IN_TRAINING
 
 FEW_METRICS = 100
@@ -101,6 +101,8 @@ class Reporter:
         evaluation_wall_s = self._watch.evaluation_wall_s
         choice, policy_values = self._radio.choice, self._radio.policy.logged if self._radio.policy else {}
         sent_sizes = self._radio.sent_sizes
+        battery = self._radio.battery
+        charge = Charge(battery.level_j, battery.harvested_j) if battery else None
         analog_values = self._radio.analog_log.values()
         sources, has_effect = self._radio.sources.take(), self._radio.sources.has_effect
         absent = {  # they have no address until they join, and no frame is expected of them
@@ -145,6 +147,7 @@ class Reporter:
                 policy_values=policy_values,
                 analog_values=analog_values,
                 sent_sizes=sent_sizes,
+                charge=charge,
             )
 
         return PendingReport(

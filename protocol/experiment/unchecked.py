@@ -7,6 +7,7 @@ from typing import Annotated
 from pydantic import Field
 
 from protocol.experiment.base.condition import When
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.limits import MAX_DEVICES, MAX_ROUNDS
 from protocol.experiment.base.section import Section
 from protocol.experiment.base.site_files import is_per_device
@@ -218,8 +219,13 @@ class UncheckedExperiment(Section):
 
     @property
     def has_decisions(self) -> bool:
-        """Whether each round begins with a decision on who trains and sends."""
-        return self.policy.is_active
+        """Whether each round begins with a decision on who trains and sends: by a policy or by batteries."""
+        return self.policy.is_active or self.budget.recharges
+
+    @property
+    def may_decide_privately(self) -> bool:
+        """Whether decisions may depend on values that only a device itself knows."""
+        return is_custom(self.policy.kind) or self.budget.recharges
 
     @property
     def links_change(self) -> bool:

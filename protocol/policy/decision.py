@@ -57,6 +57,12 @@ class Decisions(NamedTuple):
         """Return the choice of one device."""
         return Choice(*(values[device].item() for values in self))
 
+    def resting(self, rests: Bools) -> "Decisions":
+        """Return the decisions if some devices neither train nor send."""
+        return self._replace(
+            trains=self.trains & ~rests, sends=self.sends & ~rests, local_steps=self.local_steps * ~rests
+        )
+
 
 class InvalidDecision(ValueError):
     """A decision that cannot be carried out; the message names the device and the value."""

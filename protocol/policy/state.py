@@ -31,6 +31,7 @@ class Private(NamedTuple):
     loss: float = nan
     update_norm: float = nan
     energy_spent_j: float = nan
+    battery_j: float = inf
 
 
 class RoundState:
@@ -155,7 +156,7 @@ class RoundState:
 
     @property
     def energy_left_j(self) -> Floats:
-        """What is left of each device's energy budget in joules; infinite without a budget."""
+        """What is left of each device's energy budget, or in its battery, in joules; or infinity."""
         return self._read_private("energy_left_j")
 
     @property

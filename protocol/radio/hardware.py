@@ -26,6 +26,8 @@ class Drawn(IntEnum):
     TX_POWER_DBM = 3
     BUDGET_J = 4
     BUDGET_AIR_S = 5
+    HARVEST_J = 6
+    CAPACITY_J = 7
 
 
 @dataclass(frozen=True)
@@ -120,7 +122,7 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
             idle_power_w=device.idle_power_w,
             batch_size=training.gradients_per_step * size / ceil(size / training.batch_size) if size else 1,
             local_steps=training.steps_per_round(size) if size else 0,
-            budget_j=min(joules, share_j),
+            budget_j=share_j if budget.recharges else min(joules, share_j),
             budget_air_s=min(seconds, budget.run_seconds),
             tx_circuit_power_w=sender.tx_circuit_power_w,
             amplifier_efficiency=sender.amplifier_efficiency,

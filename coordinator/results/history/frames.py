@@ -48,13 +48,14 @@ def rounds(run: History) -> pd.DataFrame:
     Metrics are NaN in rounds without evaluation. Every device of a round has the consensus distance of all,
     and with `training.evaluate = "mean"` the metrics of the averaged model, as `mean_model_<name>`.
     Only a run with a policy has the columns of its decisions, and only one with an analog radio those of
-    the aggregation error and of its transceiver.
+    the aggregation error and of its transceiver. Batteries that recharge add decisions and their `Charge`.
     """
     joules, wall_s = [0.0] * run.num_devices, [0.0] * run.num_devices
     names, distances, rows = sorted(run.metrics), dict[int, float](), list[tuple[float, ...]]()
     choices: dict[int, Choice] = {}
     logged: dict[tuple[int, int], dict[str, float]] = {}
     analog: dict[tuple[int, int], dict[str, float]] = {}
+    charges: dict[tuple[int, int], dict[str, float]] = {}
     of_mean: dict[int, dict[str, float]] = {}
     for event in run.events:
         if isinstance(event, MeanEvaluated):
@@ -70,6 +71,8 @@ def rounds(run: History) -> pd.DataFrame:
             logged |= {(device, event.round): one for device, one in event.policy_values.items()}
             if event.analog_values:
                 analog[event.device, event.round] = event.analog_values
+            if event.charge:
+                charges[event.device, event.round] = event.charge._asdict()
             if event.choice:
                 choices[len(rows)] = event.choice
             rows.append(
@@ -96,6 +99,7 @@ def rounds(run: History) -> pd.DataFrame:
     table["consensus_distance"] = table["round"].map(distances)
     for name in sorted(run.mean_model_curves):
         table[MEAN_MODEL + name] = table["round"].map({k: one.get(name, nan) for k, one in of_mean.items()})
+    table = _with_values(table, charges, "device_")
     table = _with_values(table, logged, "policy_")
     table = _with_values(table, analog, "transceiver_")
     return _simulated(run, table, ("air_s", "joules"))

@@ -123,7 +123,7 @@ def _idle_devices(
     heard |= {b for a, b in cuts if a in separation.lost and run.influence.of(a) >> b & 1}
     cut_off = {sender for _, sender in cuts} - heard
     is_sampled = experiment.aggregation.participation < 1 or experiment.graph.sleep_share > 0
-    is_by_chance = (is_sampled or experiment.has_decisions) and not separation.policy_skips_devices
+    is_by_chance = (is_sampled or experiment.policy.is_active) and not separation.policy_skips_devices
     idle, unheard = defaultdict[str, list[int]](list), set[int]()
     for device in range(experiment.aggregation.num_servers, run.num_devices):  # a server may only aggregate
         if device in separation.exempt or run.finished.get(device) == 0:  # these have their own messages
@@ -145,6 +145,12 @@ def _why_untrained(run: History, experiment: Experiment, device: int, lost: Coll
         return "absent from the run"
     if device in lost:
         return "lost before the first exchange"
+    if experiment.budget.recharges:
+        by_policy = ", or the policy never chose them" * (experiment.policy.kind != "none")
+        return (
+            f"the batteries never held the worst-case energy of a round{by_policy}; raise budget.joules, "
+            "harvest_joules or capacity_joules, or lower device.idle_power_w"
+        )
     if totals.choices and not (totals.choices.sends and totals.choices.local_steps):
         hint = "; a common cause is that state.loss is NaN at first, or state.energy_left_j infinite"
         kind = experiment.policy.kind
@@ -202,6 +208,8 @@ def _remedy_for_unused(experiment: Experiment) -> str:
     aggregation = experiment.aggregation
     if experiment.policy.kind != "none":
         return f"check policy.kind = {short(experiment.policy.kind)}"
+    if experiment.budget.recharges:
+        return "their ends never had enough energy in the same round, so raise budget.harvest_joules"
     if is_custom(aggregation.method):
         return f"check aggregation.method = {short(aggregation.method)}"
     if aggregation.has_buffer:

@@ -205,13 +205,14 @@ class Separation:
         return link.missing_since_mixed + link.failed_streak >= self._long_rounds
 
     def _skips_links(self) -> bool:
-        """Say whether a policy, a custom method or movement has left more links unused than chance would."""
+        """Say whether decisions, a custom method or movement have left more links unused than chance."""
         experiment = self._experiment
         if experiment.graph.kind in MEETINGS and not (
             experiment.graph.sleep_share or experiment.has_decisions
         ):
             return True
-        if not (self._policy_selects or is_custom(experiment.aggregation.method)):
+        may_skip = self._policy_selects or is_custom(experiment.aggregation.method)
+        if not (may_skip or experiment.budget.recharges):
             return False
         unused = LinkTotals()
         links = [self.links.get(ends, unused) for ends in self._expected if self.lost.isdisjoint(ends)]

@@ -48,7 +48,6 @@ TRAINING = 3
 END = 4
 """Further parts of a round. The frames of the last two are void, and carry a simulated time: when local steps
 begin (from the server) and end (from a client), and when the round ends."""
-_STATE_BYTES = 8 * len(Private._fields[1:])
 _SCHEDULE_BYTES = 8 * (len(Choice._fields[1:]) + 2)
 """Numbers are float64, and leave out the first field, which the receiver can infer. A client's choice is
 followed by the number of clients that train, by whether they have to report, and by values for its method."""
@@ -127,12 +126,18 @@ class ScheduledRole(Role, ABC):
         return END
 
     @property
+    def _state(self) -> tuple[float, ...]:
+        """The private values that a client passes on; the last, its battery, only if batteries recharge."""
+        private = self._radio.private
+        return private[1:] if self._experiment.budget.recharges else private[1:-1]
+
+    @property
     def _values_bytes(self) -> int:
         return VALUES_BYTES if self.method and is_custom(self._experiment.policy.kind) else 0
 
     def _part_formats(self) -> dict[int, PartFormat]:
         formats = super()._part_formats()
-        sizes = {Kind.STATE: _STATE_BYTES, Kind.SCHEDULE: _SCHEDULE_BYTES + self._values_bytes}
+        sizes = {Kind.STATE: 8 * len(self._state), Kind.SCHEDULE: _SCHEDULE_BYTES + self._values_bytes}
         if self._radio.channel:
             sizes[Kind.SCHEDULE] += _QUALITY_BYTES
         signalling = PartFormat(sizes | {Kind.PARAMETERS: 0}, formats[MODEL].layout)
@@ -203,14 +208,14 @@ class SchedulingServer(ScheduledRole):
         policy = self._policy
         private = {device: self._private(device, *_numbers(frame)) for device, frame in states.items()}
         absent = sorted(self._peers.neighbours.keys() - states.keys())
-        decided = policy.decider.decide(
-            policy.state(round_, {SERVER: radio.private, **private}, absent=absent)
-        )
+        private[SERVER] = radio.private
+        wanted = policy.decider.decide(policy.state(round_, private, absent=absent))
+        decided = policy.within_batteries(round_, wanted, private)
         policy.decided = decided
         self._training = tuple(device for device in states if decided.trains[device])
         self._sending = tuple(np.flatnonzero(decided.sends).tolist())
         self._signalling = Signalling.of(radio.grid.access, len(self._training))
-        self._has_reports = policy.decider.is_private
+        self._has_reports = policy.is_private
         if radio.channel:
             radio.channel.begin_star(round_, self._sending, self._training)
         receivers: dict[tuple[Choice, bytes], list[int]] = {}
@@ -234,8 +239,11 @@ class SchedulingServer(ScheduledRole):
             trains=own.trains, sends=own.sends, local_steps=own.local_steps, cpu_hz=own.cpu_hz
         )
 
-    def _private(self, device: int, loss: float, update_norm: float, spent_j: float) -> Private:
-        return Private(hardware(self._experiment, device).budget_j - spent_j, loss, update_norm, spent_j)
+    def _private(
+        self, device: int, loss: float, update_norm: float, spent_j: float, battery_j: float = inf
+    ) -> Private:
+        left_j = min(hardware(self._experiment, device).budget_j - spent_j, battery_j)
+        return Private(left_j, loss, update_norm, spent_j, battery_j)
 
     def _program(self, round_: Round) -> Program:
         radio = self._radio
@@ -312,7 +320,7 @@ class ScheduledClient(ScheduledRole):
         radio = self._radio
         silent = self._policy.limits.default(self._peers.device)
         radio.choice = silent._replace(trains=False, sends=False, local_steps=0)
-        self._send_numbers((SERVER,), Kind.STATE, radio.private[1:])
+        self._send_numbers((SERVER,), Kind.STATE, self._state)
         yield from self._await((SERVER,), Kind.SCHEDULE, SCHEDULE)
         schedule = self._peers.inbox.get(SERVER, Kind.SCHEDULE, part=SCHEDULE)
         self._is_answered = schedule is not None

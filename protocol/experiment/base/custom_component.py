@@ -24,6 +24,7 @@ PARTS = {
     "aggregation": ("method", "rule", "correction"),
     "codec": ("kind", "parameters"),
     "policy": ("kind",),
+    "budget": ("harvest_joules",),
 }
 """Section -> its keys that may name a custom component."""
 PART_KEYS = tuple(f"{section}.{name}" for section, names in PARTS.items() for name in names)

@@ -27,6 +27,7 @@ _RESERVED = {
     "staleness_rounds step step_decay_rounds step_exponent",
     "codec": "in_turns kind options packet_bytes parameters turns",
     "policy": "kind min_band_share options power",
+    "budget": "capacity_joules harvest_joules joules options run_joules run_seconds seconds",
 }
 OPTIMISER_SETTINGS = (
     *_RESERVED["training"].split(),

@@ -99,6 +99,8 @@ def _check_pairs(experiment: UncheckedExperiment) -> Iterator[str]:
         yield f"graph.kind = {experiment.graph.kind}: {most}; use watts_strogatz"
     elif experiment.policy.is_active:
         yield f"policy.kind = {experiment.policy.kind}: {most}; leave it out"
+    elif experiment.budget.recharges:
+        yield f"budget.harvest_joules: {most}; leave it out"
     elif experiment.links_change:
         yield f"graph.sleep_share = {experiment.graph.sleep_share:g}: {most}; leave it out"
     if radio.senses_power:
@@ -139,9 +141,10 @@ def _check_adaptive_steps(experiment: UncheckedExperiment) -> Iterator[str]:
     training, device = experiment.training, experiment.device
     if device.frequency == "deadline" and not {"seconds", "run_seconds"} & set(experiment.budget.limited):
         yield ("device.frequency = deadline: needs a deadline; set budget.seconds or budget.run_seconds")
-    if training.is_fitted and not experiment.budget.limited:
+    has_budget = experiment.budget.limited or experiment.budget.recharges  # a trait refuses batteries
+    if training.is_fitted and not has_budget:
         yield "training.step_rule = fitted: needs a budget to spend; set budget.joules or budget.seconds"
-    elif training.is_adaptive and not experiment.budget.limited and experiment.theory.constants is None:
+    elif training.is_adaptive and not has_budget and experiment.theory.constants is None:
         yield (
             "training.local_steps = adaptive: needs a limit; set a [budget], or all of "
             "theory.smoothness, gradient_variance, heterogeneity and initial_gap"
@@ -155,6 +158,8 @@ def _check_list_lengths(experiment: UncheckedExperiment) -> Iterator[str]:
         "device.switched_capacitance": experiment.device.switched_capacitance,
         "radio.tx_power_dbm": experiment.radio.tx_power_dbm,
         "budget.joules": experiment.budget.joules,
+        "budget.harvest_joules": experiment.budget.harvest_joules,
+        "budget.capacity_joules": experiment.budget.capacity_joules,
         "budget.seconds": experiment.budget.seconds,
     }
     for key, quantity in per_device.items():

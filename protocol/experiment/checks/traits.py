@@ -18,7 +18,6 @@ from protocol.experiment.checks.part import Part
 from protocol.experiment.checks.secure import SECURE_PARTS
 from protocol.experiment.sections.aggregation import IS_ROBUST
 from protocol.experiment.sections.attacks import STRENGTHS
-from protocol.experiment.sections.budget import Budget
 from protocol.experiment.sections.graph import DIRECTED_KINDS
 from protocol.experiment.unchecked import UncheckedExperiment
 
@@ -557,7 +556,11 @@ PARTS: tuple[Part, ...] = (
         breaks=(T.SAMPLE_LOSS,),
     ),
     # Simulated time and budgets
-    *map(_budget, Budget.model_fields),
+    *map(_budget, ("joules", "seconds", "run_joules", "run_seconds")),
+    # A device with a low battery is silent, as by a policy that reads private values.
+    *_policy_rows("budget.harvest_joules"),
+    Part("budget.harvest_joules", needs=(T.AIR_TIME, T.KNOWN_COST, T.PEAK_POWER), breaks=(T.ALL_STAY,)),
+    Part("budget.harvest_joules", breaks=(T.ALL_SEND, T.KNOWN_SENDERS), only=_has_no_server),
     Part("runtime.clock = wall", "virtual or paced", breaks=(T.AIR_TIME,)),
     Part("device.cycles_per_sample = auto and training.loop = script", "a number", breaks=(T.KNOWN_CYCLES,)),
     Part("radio.grid = fitted", "continuous", needs=(T.KNOWN_CYCLES,)),

@@ -17,7 +17,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import has_variable_messages
 from protocol.link.access.contention import Attempt, Medium
@@ -98,7 +97,7 @@ class SlotsOfRounds:
             length_s += self._contention_s(medium, round_)
             return RoundSlots(access, slots, start_air_s + length_s, medium)
         announcing_s = 0.0
-        if max_degree and decided is None and is_custom(self._experiment.policy.kind):
+        if max_degree and decided is None and self._experiment.may_decide_privately:
             announcing_s = max(access.num_slots, 1) * access.side_airtime_s(0)
             start_air_s += announcing_s
         if access.num_slots:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from math import isfinite
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 from pydantic import ConfigDict, Field, NonNegativeInt, TypeAdapter, ValidationError
 
@@ -220,6 +220,15 @@ class Calibration(Message):
     zero."""
 
 
+class Charge(NamedTuple):
+    """The battery of a device after a round; the fields are columns of `Run.rounds`."""
+
+    battery_joules: float
+    """Its charge, with the harvest of this round."""
+    harvested_joules: float
+    """That harvest, including any that a full battery could not store."""
+
+
 class Report(Message):
     """Device: a round is done. A binary consensus sample follows, float32 little-endian."""
 
@@ -274,6 +283,8 @@ class Report(Message):
     """The aggregation error of its analog sums (analog_values.py), and what its transceiver has logged."""
     sent_sizes: SentSizes | None = None
     """Only with free side information, or with messages of variable length."""
+    charge: Charge | None = None
+    """None without a battery that recharges."""
     warnings: Warnings = ()
     steps_hash: str = ""
     """Of a script, in the first round whose steps changed its parameters: a hash of the result."""

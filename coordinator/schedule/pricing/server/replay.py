@@ -14,7 +14,6 @@ from coordinator.schedule.pricing.server.contended import ContendedRounds
 from coordinator.schedule.pricing.server.tiers import TieredRounds
 from coordinator.schedule.pricing.simulation import Frames
 from protocol.arrays import Floats
-from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen, client_ranks, max_links
 from protocol.link.access.server_turns import ServerTurns, uplink_layout
@@ -223,9 +222,9 @@ class ServerReplay:
         return ends_s
 
     def _signal(self, clients: Collection[int]) -> None:
-        """Charge the schedule of a round, and the reports that a custom policy may need."""
+        """Charge the schedule of a round, and the reports that a custom policy or batteries may need."""
         signalling = Signalling.of(self._access, len(clients))
-        if not is_custom(self._experiment.policy.kind):
+        if not self._experiment.may_decide_privately:
             signalling = signalling._replace(report_s=0.0)
         self.signalling_s += signalling.schedule_s + len(clients) * signalling.report_s
         for device in (SERVER, *clients):
