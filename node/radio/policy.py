@@ -1,6 +1,7 @@
 """The policy on one device: what it knows at the start of a round, and what it decides."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -47,7 +48,8 @@ class DevicePolicy:
         """None unless batteries recharge."""
         if experiment.budget.recharges:
             self.energy = RoundEnergy(experiment, self.limits, self._channels, layout)
-        self._has_warned = False
+        self.warn_once = cache(warn)
+        """Reports a warning, unless this device has done so before."""
         self.trained = Private()
         """Loss and update norm of this device's latest local steps."""
         self.decided: Decisions | None = None
@@ -70,9 +72,8 @@ class DevicePolicy:
         decided = decided.resting(is_low & (devices != SERVER))
         if not (is_low[SERVER] and _lacks(levels_j, self.energy.with_server(round_, decided))[SERVER]):
             return decided
-        if decided.trains[devices != SERVER].any() and not self._has_warned:
-            self._has_warned = True
-            warn(
+        if decided.trains[devices != SERVER].any():
+            self.warn_once(
                 "all clients rested in rounds that the server's battery could not pay for; to give it mains "
                 "power, begin a list in budget.joules with inf"
             )
@@ -202,7 +203,23 @@ class GossipPolicy:
                 f"{self._device}: sends = False depends on private values, but radio.access = "
                 f"{self._experiment.radio.access} must know all senders; use tdma"
             )
-        return GossipDecision(links, choice, None if self._policy.is_private else self._decided(links, found))
+        decided = None if self._policy.is_private else self._decided(links, found)
+        if self._experiment.radio.senses_power:
+            decided = self._with_powers(decided, found)
+        return GossipDecision(links, choice, decided)
+
+    def _with_powers(self, decided: Decided | None, found: Decisions) -> Decided | None:
+        """Add the chosen powers for a contention, or warn that they are not known."""
+        powers_db = found.tx_power_dbm - self._policy.limits.max_tx_power_dbm
+        if not powers_db.any():
+            return decided
+        if decided:
+            return decided._replace(powers_db=tuple(powers_db.tolist()))
+        self._policy.warn_once(
+            f"radio.sensing = power: policy.kind = {short(self._experiment.policy.kind)} reads private "
+            "values, so sensing and interference assume full power; read only public ones"
+        )
+        return None
 
     def _call(self, round_: int, own: Private) -> tuple[Links, Decisions]:
         links = self._static or self._topology.at(round_)

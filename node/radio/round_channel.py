@@ -13,7 +13,6 @@ from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, client_ranks
-from protocol.host.notes import warn
 from protocol.link.access.medium_access import Access, equal_part_hz
 from protocol.link.channel_state import ChannelState
 from protocol.link.quality import Quality, interference_matters, interference_relief_db, worst_case_warning
@@ -46,7 +45,6 @@ class RoundChannel:
         self._max_power_dbm = np.array([own.tx_power_dbm for own in fleet(experiment)])
         self._interferers = {(n.device, device): n.interferers for n in start.neighbours}
         self._interferers |= {(device, n.device): n.interferers_there for n in start.neighbours}
-        self._has_warned = False
         self.custom = CustomChannel(experiment) if experiment.radio.has_custom_channel else None
         self.qualities: dict[tuple[int, int], Quality] = {}
         """By sender and receiver. A link that is missing has the planned quality."""
@@ -104,9 +102,8 @@ class RoundChannel:
             )
         self.qualities = {}
         worst = max(sum(ratio for _, ratio in interferers) for interferers in self._interferers.values())
-        if not self._has_warned and interference_matters(radio, 10 * log10(1 + worst)):
-            self._has_warned = True
-            warn(worst_case_warning(radio, f"{policy}, which reads private values"))
+        if self._policy and interference_matters(radio, 10 * log10(1 + worst)):
+            self._policy.warn_once(worst_case_warning(radio, f"{policy}, which reads private values"))
 
     def _matrix(self, ways: Iterable[tuple[int, int]]) -> Bools:
         links = np.zeros((self._experiment.devices,) * 2, dtype=np.bool_)

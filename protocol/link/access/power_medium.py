@@ -34,8 +34,15 @@ class PowerMedium:
     """The counterpart of `Medium`. Its stations are only the devices that have links."""
 
     def __init__(
-        self, experiment: Experiment, access: Access, links: frozenset[tuple[int, int]], power: ReceivedPower
+        self,
+        experiment: Experiment,
+        access: Access,
+        links: frozenset[tuple[int, int]],
+        power: ReceivedPower,
+        powers_db: tuple[float, ...] = (),
     ) -> None:
+        """Take the power of each device relative to its maximum, if a policy has lowered any."""
+        self._powers_db = powers_db
         self._experiment, self._access, self._power = experiment, access, power
         self._timing = Timing.of(experiment.radio, rules_of(experiment.radio, access.packet_s))
         self._trained_ns = trained_ns(experiment, self._timing.rules)
@@ -82,6 +89,8 @@ class PowerMedium:
     def plan_round(self, round_: int) -> _Round:
         """Return who hears whom in a round."""
         snrs = self._power.snrs(round_, self._devices)
+        if self._powers_db:
+            snrs = snrs * 10 ** (np.take(self._powers_db, self._devices)[:, None] / 10)
         hears = [np.flatnonzero(row).tolist() for row in self._power.sensitivity.audible <= snrs.T]
         stations = stations_of(self._experiment.radio, self._receivers, hears)
         return _Round(snrs, stations, side_traffic_s(stations, self._access))
@@ -113,8 +122,9 @@ def medium_of(
     power: ReceivedPower | None,
     *,
     all_hear: bool = False,
+    powers_db: tuple[float, ...] = (),
 ) -> Medium | PowerMedium:
     """Return the channel of some links. Without `power`, the links and `all_hear` say who hears whom."""
     if power is None:
         return Medium(experiment, access, links, all_hear=all_hear)
-    return _shared(experiment, access, frozenset(links), power)
+    return _shared(experiment, access, frozenset(links), power, powers_db)

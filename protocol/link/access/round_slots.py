@@ -57,6 +57,8 @@ class Decided(NamedTuple):
     """Longest local training."""
     formats: frozenset[tuple[float, int]]
     """Relative bandwidth and bits per number of the frames, as in `Tuning`."""
+    powers_db: tuple[float, ...] = ()
+    """With sensing by power: the relative power of each device, unless all have their maximum."""
 
 
 class SlotsOfRounds:
@@ -87,13 +89,13 @@ class SlotsOfRounds:
         slots, max_degree = self._slots(links, decided.links if decided else links)
         links = decided.links if decided else links
         key = (max(slots) + 1 if max_degree else 0), max_degree
-        if (demands := decided and decided[1:]) != self._planned_for:
+        if (demands := decided and (decided.training_s, decided.formats)) != self._planned_for:
             self._planned, self._planned_for = {}, demands
         if key not in self._planned:
             self._planned[key] = self._plan(*key, decided)
         access, before_s, length_s = self._planned[key]
         if access.radio.contends and max_degree:
-            medium = self._medium(links)
+            medium = self._medium(links, decided.powers_db if decided else ())
             length_s += self._contention_s(medium, round_)
             return RoundSlots(access, slots, start_air_s + length_s, medium)
         announcing_s = 0.0
@@ -113,7 +115,7 @@ class SlotsOfRounds:
             self._coloured = used, slots, used.max_degree
         return self._coloured[1:]
 
-    def _medium(self, links: Links) -> Medium | PowerMedium:
+    def _medium(self, links: Links, powers_db: tuple[float, ...]) -> Medium | PowerMedium:
         ways = zip(links.senders.tolist(), links.receivers.tolist(), strict=True)
         return medium_of(
             self._experiment,
@@ -121,6 +123,7 @@ class SlotsOfRounds:
             ways,
             self._power,
             all_hear=self._experiment.graph.kind in CHOSEN_KINDS,
+            powers_db=powers_db,
         )
 
     def _contention_s(self, medium: Medium | PowerMedium, round_: int) -> float:

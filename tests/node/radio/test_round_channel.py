@@ -78,6 +78,17 @@ def test_a_power_loses_the_same_packets_by_policy_and_by_setting():
     assert 0 < by_setting.total("packets_lost") == by_policy.total("packets_lost")
 
 
+def test_random_access_senses_the_power_of_a_policy():
+    common = ["devices=6", "graph.area_m=40", "radio.access=csma", "radio.sensing=power", "rounds=3"]
+    by_setting, by_policy = (
+        rehearse(with_settings(*common, PRIVATE[0], f"{section}.tx_power_dbm=-15"))
+        for section in ("radio", "policy")
+    )
+    assert by_policy.total("packets_lost") == by_setting.total("packets_lost")
+    assert by_policy.air_s(0) == pytest.approx(by_setting.air_s(0))
+    assert "assume full power" in warnings_of(with_settings(*common, *PRIVATE, "policy.tx_power_dbm=-15"))
+
+
 def test_only_private_decisions_warn_of_the_worst_case():
     assert "which reads private values, a receiver" in warnings_of(with_settings(*CROWD, *PRIVATE))
     assert "at full power" not in warnings_of(with_settings(*CROWD, *POLICY))
