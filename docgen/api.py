@@ -47,7 +47,7 @@ _MEMBERS: Mapping[str, Sequence[str]] = {
     "Experiment": (),
     "TrainerCallback": ("peer",),
     "LightningCallback": ("peer",),
-    "Heard": ("device", "weight", "values", "received", "delivered"),
+    "Heard": ("device", "weight", "values", "length", "received", "delivered"),
 }
 """The members of classes of which the page does not show all."""
 

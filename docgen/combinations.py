@@ -64,6 +64,7 @@ FEATURES: Mapping[str, Mapping[str, Settings]] = {
     },
     "[Budgets and policies](budgets.md)": {
         "Budgets": {"budget.joules": 100},
+        "Batteries": {"budget.joules": 100, "budget.harvest_joules": 1},
         "Adaptive steps": {"training.local_steps": "adaptive", "budget.joules": 100},
         "Policies": {"policy.kind": "random"},
     },

@@ -87,7 +87,7 @@ def _channel_state(
         values={name: np.full(size, each, dtype=np.float64) for name, each in values.items()},
         points_m=points_m,
         memory=memory,
-        find_gains=gains.copy,
+        _find_gains=gains.copy,
     )
 
 

@@ -1,5 +1,7 @@
 """The quality of a device's links after the decisions of a round: by interference, or a custom channel."""
 
+# See docs/decisions/0320-a-link-follows-its-sender.md
+
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
 from math import log10
@@ -133,7 +135,7 @@ class RoundChannel:
             values={name: each.copy() for name, each in values.items()},
             points_m=self._points_m(round_).copy(),
             memory=self.custom.memory,
-            find_gains=partial(self._gains, round_),
+            _find_gains=partial(self._gains, round_),
         )
         table = self.custom(state)
         self.qualities = {way: Quality(0.0, *table[way].tolist()) for way in self._interferers}

@@ -49,7 +49,7 @@ class ChannelState:
     """The x, y and height of all devices in metres, shape (num_devices, 3)."""
     memory: dict[Any, Any]
     """Numbers, arrays, lists and dicts that the channel keeps between rounds; checkpoints contain them."""
-    find_gains: Callable[[], Floats] = field(repr=False)
+    _find_gains: Callable[[], Floats] = field(repr=False)
 
     @property
     def num_devices(self) -> int:
@@ -73,7 +73,7 @@ class ChannelState:
 
         Devices without a link have a gain, too. It is 0 on the diagonal, and between the clients of a server.
         """
-        return self.find_gains()
+        return self._find_gains()
 
     @property
     def noise_w(self) -> Floats:

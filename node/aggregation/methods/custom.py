@@ -137,7 +137,7 @@ class CustomMethod(Method):
             experiment=self._experiment,
             loss=self.loss,
             decisions=self.decisions,
-            surroundings=self.surroundings,
+            _surroundings=self.surroundings,
         )
 
     def _spec(self, num_values: int) -> tuple[MessageSpec, tuple[int, ...]]:

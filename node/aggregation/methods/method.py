@@ -76,7 +76,7 @@ class GossipStep:
     """For a custom method: by device, the fields and `values` of the policy's `Decision`, as in
     `decisions[step.device]["bits"]`. A server has those of all devices, and a client its own. In gossip a
     device also has those of its neighbours, unless the policy reads private values."""
-    surroundings: Surroundings | None = field(default=None, repr=False, compare=False)
+    _surroundings: Surroundings | None = field(default=None, repr=False, compare=False)
 
     @property
     def snr_db(self) -> Mapping[int, float]:
@@ -85,14 +85,14 @@ class GossipStep:
         It includes fading, interference, and the power and band of a policy, and is infinite on links without
         an SNR. A server has the SNR of each client's uplink, and infinity for its own update.
         """
-        assert self.surroundings is not None
-        return self.surroundings.link_snrs_db(self.round)
+        assert self._surroundings is not None
+        return self._surroundings.link_snrs_db(self.round)
 
     @property
     def positions_m(self) -> Floats:
         """For a custom method: the position of each device in metres, shape (num_devices, 2)."""
-        assert self.surroundings is not None
-        return self.surroundings.points_m(self.round)[:, :2].copy()
+        assert self._surroundings is not None
+        return self._surroundings.points_m(self.round)[:, :2].copy()
 
 
 class MethodInputs(NamedTuple):
