@@ -11,7 +11,7 @@ import hearsay
 from coordinator.network.network import lay_out
 from hearsay.papers.comparison import EXPERIMENTS, Measured, Run
 from hearsay.papers.comparisons.p2 import accumulation, complexity, schemes
-from hearsay.papers.comparisons.p2.paper import FOUR_DEVICES, QUADRATIC
+from hearsay.papers.comparisons.p2.paper import FOUR_DEVICES, PAPER, QUADRATIC
 from hearsay.papers.comparisons.p2.scaling import SCORE
 from hearsay.papers.pilot import pilot_of
 from protocol.link.access.medium_access import plan_turns
@@ -179,3 +179,17 @@ def test_accumulated_error_is_judged_against_its_bound(monkeypatch, share, expec
         "supported",
         expected,
     ]
+
+
+def test_loss_threshold_pairs_both_models_with_both_data_sets():
+    pairings = {}
+    for comparison in PAPER.full():
+        if comparison.name.startswith("loss-threshold-"):
+            experiment = hearsay.load_experiment(comparison.file, comparison.arms[0].settings)
+            pairings[comparison.name] = experiment.model.kind, experiment.data.kind
+    assert pairings == {
+        "loss-threshold-fashion-mnist": ("cnn", "fashion_mnist"),
+        "loss-threshold-fashion-mnist-vit": ("vit", "fashion_mnist"),
+        "loss-threshold-cifar10": ("vit", "cifar10"),
+        "loss-threshold-cifar10-cnn": ("cnn", "cifar10"),
+    }

@@ -35,12 +35,17 @@ def loss_threshold(
     *,
     successes: Sequence[float],
     seeds: Sequence[int],
+    task: str = "",
 ) -> Comparison:
-    """Compare accuracy over p at practical learning rates; lines: name -> settings."""
+    """Compare accuracy over p at practical learning rates; lines: name -> settings.
+
+    task: the end of the comparison's name, if the lines replace the file's data; by default the file's name.
+    """
     base = hearsay.load_experiment(file)
+    task = task or base.name.removeprefix("p2-")
     return Comparison(
-        name=f"loss-threshold-{base.name.removeprefix('p2-')}",
-        title=f"Loss threshold: accuracy against p at practical learning rates ({base.name})",
+        name=f"loss-threshold-{task}",
+        title=f"Loss threshold: accuracy against p at practical learning rates (p2-{task})",
         text=f"{base.devices} devices in a {base.graph.kind}, non-IID data, {base.rounds} rounds of "
         f"{base.training.nominal_local_steps} local steps. **For a neural network the bound gives no "
         "p_min.** Its smoothness L changes during training: for a small CNN on digits it falls from 51 to "

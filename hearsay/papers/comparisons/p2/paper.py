@@ -43,6 +43,12 @@ SMALL_VIT: Settings = {
     "training.local_steps": 6,
     "training.learning_rate": 0.003,
 }
+CNN_ON_CIFAR10: Settings = {"name": "p2-cifar10-cnn", "data.kind": "cifar10"}
+VIT_ON_FASHION_MNIST: Settings = {
+    "name": "p2-fashion-mnist-vit",
+    "data.kind": "fashion_mnist",
+    "model.patch_size": 7,  # 16 patches, as on CIFAR-10
+}
 
 
 def _quick() -> tuple[Comparison, ...]:
@@ -77,6 +83,16 @@ def _full() -> tuple[Comparison, ...]:
         gradients_against_bounds(SOFTMAX, successes=(1.0, 0.7, 0.5), snrs_db=(0, 10, 20), seeds=SEEDS),
         loss_threshold(cnn, {"CNN": {}}, successes=FEW_SUCCESSES, seeds=SEEDS),
         loss_threshold(vit, {"ViT": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
+        loss_threshold(
+            cnn, {"CNN": CNN_ON_CIFAR10}, successes=FEWER_SUCCESSES, seeds=THREE, task="cifar10-cnn"
+        ),
+        loss_threshold(
+            vit,
+            {"ViT": VIT_ON_FASHION_MNIST},
+            successes=FEWER_SUCCESSES,
+            seeds=THREE,
+            task="fashion-mnist-vit",
+        ),
         analog_over_snr(cnn, {}, snrs_db=(10, 15, 25), seeds=THREE),
         analog_over_snr(vit, {"codec.packet_bytes": 1024}, snrs_db=(10, 25), seeds=THREE),
         digital_against_analog(cnn, SMALL_CNN, num_parameters=16_050, num_models=2, seeds=fresh_seeds(10)),
@@ -109,7 +125,7 @@ PAPER = Paper(
     "project (`hearsay docs theory`); they are not the authors' theorems or settings. No number on this "
     "page comes from the paper or is compared with one from it.",
     scale="Reduced to what two cores can run: 40 rounds, 2,000 test images, three to five seeds in "
-    "comparisons of accuracy, and for CIFAR-10 a vision transformer of 114,122 parameters. Digital "
+    "comparisons of accuracy, and vision transformers of at most 114,122 parameters. Digital "
     "against analog has four devices, 24 rounds, smaller models and ten seeds. Accuracies are those of "
     "early training, below what these data sets allow; the result is how the arms compare.",
     quick=_quick,
