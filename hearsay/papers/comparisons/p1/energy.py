@@ -5,6 +5,7 @@ from functools import partial
 from itertools import product
 from math import ceil, log
 from pathlib import Path
+from typing import NamedTuple
 
 import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, Table, total_j, written
@@ -49,26 +50,66 @@ AUTO_EXCESS = 1.02
 """Total energy that `auto` may need, relative to the cheapest kind."""
 
 
+class Assumptions(NamedTuple):
+    """The channel and the costs under which aggregations are compared, with their description on the page."""
+
+    title: str
+    text: str
+    settings: Settings
+
+
+ALL_COSTS = Assumptions(
+    "all costs",
+    "Links have adaptive rates and retransmissions, but no fading. The energy ledgers of the runs give the "
+    "radiated energy, with headers, acknowledgements and retransmissions, and the total energy, with "
+    "receiving and waiting.",
+    {},
+)
+_PAPER_TEXT = (
+    "With the radio profile `paper`, each link sends at the Shannon rate of its current SNR. Headers, "
+    "receiving and waiting are free, so the total energy is the radiated energy."
+)
+# A retransmission would meet the same fade as the packet that was lost.
+_PAPER_SETTINGS: Settings = {"radio.profile": "paper", "radio.arq": "none"}
+STABLE = Assumptions(
+    "transmit energy at stable SNRs",
+    f"{_PAPER_TEXT} There is no fading, so trees and ring are planned for the true SNRs. By a public "
+    "summary, the paper uses the spanning tree on such a channel.",
+    {**_PAPER_SETTINGS, "radio.fading": "none"},
+)
+UNSTABLE = Assumptions(
+    "transmit energy at unstable SNRs",
+    f"{_PAPER_TEXT} Each link has a new Rayleigh fade in each round, so trees and ring are planned for the "
+    "mean SNRs. By a public summary, the paper uses the ring on such a channel.",
+    {**_PAPER_SETTINGS, "radio.fading": "rayleigh"},
+)
+
+
 def aggregation_energy(
-    file: Path, settings: Settings | None = None, *, seeds: Sequence[int], name: str = "energy"
+    file: Path,
+    settings: Settings | None = None,
+    *,
+    seeds: Sequence[int],
+    name: str = "energy",
+    assumptions: Assumptions = ALL_COSTS,
 ) -> Comparison:
     """Compare the energy of all ways to average; every seed is another random placement of devices."""
+    settings = {**assumptions.settings, **(settings or {})}
     base = hearsay.load_experiment(file, settings)
     return Comparison(
         name=name,
-        title=f"Energy of one aggregation: {base.devices} devices in {base.graph.area_m:g} m",
+        title=f"Energy of one aggregation: {base.devices} devices in {base.graph.area_m:g} m, "
+        f"{assumptions.title}",
         text=f"{base.devices} devices have random positions in a square of {base.graph.area_m:g} m, and all "
-        "links may be used. They average once with each kind of aggregation, over the same links, with "
-        "adaptive rates and retransmissions, but without fading. The energy ledgers of the runs give the "
-        "radiated energy, with headers, acknowledgements and retransmissions, and the total energy, with "
-        "receiving and waiting. Full mesh and all broadcast are gossip on the complete graph, by unicast and "
-        "by broadcast. "
+        "links may be used. They average once with each kind of aggregation, over the same links. "
+        f"{assumptions.text} "
+        "Full mesh and all broadcast are gossip on the complete graph, by unicast and by broadcast. "
         f"Gossip with the neighbours within {RADIUS_M} m averages only approximately; it takes several "
         f"gossip steps to reduce the squared distance from consensus to {100 * CONSENSUS_ERROR:g} %. In the "
         "minimum-energy tree a parent sends to all its children at once; the spanning tree uses only "
         "unicast. `auto` chooses tree, ring or broadcast by total energy.",
         file=file,
-        arms=tuple(Arm(arm, {**(settings or {}), **changes}) for arm, changes in ARMS.items()),
+        arms=tuple(Arm(arm, {**settings, **changes}) for arm, changes in ARMS.items()),
         seeds=tuple(seeds),
         show=_show,
     )
@@ -82,7 +123,7 @@ def _show(measured: Measured) -> Shown:
     drawn = {label: drawn[label] for label in sorted(drawn, key=lambda label: -_mean(drawn[label]))}
     figure, [left, right] = panels(2)
     dress(left, "radiated energy", "% of full mesh, mean and 95 % interval over placements", "")
-    dress(right, "total energy", "J of all devices, receiving and waiting included", "")
+    dress(right, "total energy", "J of all devices, with any cost of receiving and waiting", "")
     bars(left, list(drawn), list(drawn.values()))
     left.set_xscale("log")
     left.set_xlim(1, 200)
@@ -136,8 +177,8 @@ def _show(measured: Measured) -> Shown:
         notes=(
             f"A tree saves energy over a full mesh mostly because it sends {2 * (num_devices - 1)} frames "
             f"instead of {num_devices * (num_devices - 1)}. The first claim is about the rest, the choice of "
-            "links. The lowest radiated energy is not always the lowest total energy, since the devices of a "
-            "tree wait for each other.",
+            "links. If waiting costs energy, the lowest radiated energy is not always the lowest total "
+            "energy, since the devices of a tree wait for each other.",
         ),
     )
 

@@ -8,7 +8,7 @@ from hearsay.papers.comparison import PILOT_SEEDS, Comparison, experiment_file, 
 from hearsay.papers.comparisons.p1.adaptive import adaptive_against_fixed, adaptive_over_schemes
 from hearsay.papers.comparisons.p1.budgets import KINDS, Candidates, over_budgets, scaled_budget
 from hearsay.papers.comparisons.p1.closed_form import closed_form
-from hearsay.papers.comparisons.p1.energy import aggregation_energy
+from hearsay.papers.comparisons.p1.energy import ALL_COSTS, STABLE, UNSTABLE, aggregation_energy
 from hearsay.papers.comparisons.p1.equal_energy import at_equal_energy
 from hearsay.papers.comparisons.p1.fitted import Scenario, fitted_against_fixed
 from hearsay.papers.paper import Paper
@@ -68,7 +68,18 @@ def _full() -> tuple[Comparison, ...]:
     cnn, vit, digits = (experiment_file(f"p1-{data}") for data in ("fashion-mnist", "cifar10", "digits"))
     one = PILOT_SEEDS[:1]
     sizes = [
-        aggregation_energy(experiment_file("p1-energy"), {"devices": n}, seeds=DROPS, name=f"energy-{n}")
+        aggregation_energy(
+            experiment_file("p1-energy"),
+            {"devices": n},
+            seeds=seeds,
+            name=f"{name}-{n}",
+            assumptions=assumptions,
+        )
+        for name, assumptions, seeds in (
+            ("energy", ALL_COSTS, DROPS),
+            ("energy-stable", STABLE, DROPS[:10]),
+            ("energy-unstable", UNSTABLE, DROPS[:10]),
+        )
         for n in (10, 20, 30)
     ]
     schemes = {name: changes for name, changes in SCHEMES.items() if name != "all broadcast"}
