@@ -207,7 +207,8 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
     deliveries = measured.deliveries if measured and radio.kind == "digital" and radio.snr == "trace" else {}
     edges = list(graph.edges)
     if radio.loss_file and radio.kind == "digital":
-        deliveries = read_loss_matrix(radio.loss_file, len(graph), edges)
+        is_ideal = experiment.aggregation.has_ideal_downlink
+        deliveries = read_loss_matrix(radio.loss_file, len(graph), edges, has_ideal_downlink=is_ideal)
     drifts_db = _drifts_db(experiment, edges, measured, rounds)
     needs_all_pairs = radio.contends or radio.has_custom_channel
     matrix_db = all_snrs_db(radio.snr_file, len(graph)) if needs_all_pairs and radio.snr == "matrix" else ()

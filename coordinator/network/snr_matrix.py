@@ -11,6 +11,7 @@ from coordinator.network.cells import CellRow, number, plain_numbers, read_rows
 from coordinator.network.edge_list import find_ends
 from protocol.arrays import Floats
 from protocol.errors import BadInput
+from protocol.experiment.participation import SERVER
 from protocol.experiment.sections.radio import SNR_MAX_DB, SNR_MIN_DB
 from protocol.host.notes import note
 from protocol.radio.delivery import Delivery
@@ -39,11 +40,17 @@ def read_snr_matrix(file: str, num_devices: int, edges: list[tuple[int, int]]) -
 
 
 def read_loss_matrix(
-    file: str, num_devices: int, edges: list[tuple[int, int]]
+    file: str, num_devices: int, edges: list[tuple[int, int]], *, has_ideal_downlink: bool
 ) -> dict[tuple[int, int], Delivery]:
     """Return what each link delivers, by sender and receiver, from a matrix of losses; raises BadInput."""
     source = f"radio.packet_loss = {file}"
     matrix = square_matrix(read_rows(Path(file), source), num_devices, source)
+    if has_ideal_downlink:
+        if (matrix[SERVER, 1:] > 0).any() and not (matrix[1:, SERVER] > 0).any():
+            raise BadInput(
+                f"{source}: only the ideal downlink has losses; put the uplinks in the first column"
+            )
+        matrix[SERVER] = 0
     deliveries = {}
     for sender, receiver in (way for edge in edges for way in (edge, edge[::-1])):
         loss = float(matrix[sender, receiver])

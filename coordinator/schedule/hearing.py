@@ -24,7 +24,17 @@ _MIN_SHORT_SHARE = 0.05
 
 def hearing_warnings(grid: SlotGrid) -> list[str]:
     """Return a warning for each way in which the graph does not fit the radios."""
-    return [*_short_contacts(grid), *_wrong_ranges(grid), *_unknown_senders(grid)]
+    return [*_short_contacts(grid), *_wrong_ranges(grid), *_unknown_senders(grid), *_bypassed_channel(grid)]
+
+
+def _bypassed_channel(grid: SlotGrid) -> Iterator[str]:
+    """Yield a warning if models also travel outside the rounds, for which a custom channel is called."""
+    radio = grid.experiment.radio
+    if radio.has_custom_channel and grid.experiment.has_final_average:
+        yield (
+            f"radio.channel = {short(radio.channel)}: the final average has the losses, time and energy of "
+            "the built-in channel instead"
+        )
 
 
 def _unknown_senders(grid: SlotGrid) -> Iterator[str]:

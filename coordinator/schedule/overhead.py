@@ -12,11 +12,14 @@ from coordinator.schedule.pricing.frames import powers_w
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.server.replay import price_server
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import SERVER
 from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.access.server_turns import uplink_layout
 from protocol.link.access.unused_slots import MIN_SHARE_OF_ROUND, has_fixed_slots, unused_slots_warning
 from protocol.link.channel import exchanges_s
+from protocol.radio.shannon import in_outage
+from protocol.theory.fading_distributions import equally_likely_gains
 
 MAX_SHARE = 0.5
 """Side information beyond this share of the airtime causes a warning."""
@@ -55,7 +58,21 @@ def overhead_warnings(grid: SlotGrid) -> Iterator[str]:
             "radio.analog.refresh_rounds: the digital refreshes do not have the Shannon rate that papers "
             'assume; for that, set radio.modulation = "shannon" and radio.rate = "adaptive"'
         )
+    if access.uplink and radio.has_capacity_rate and _exceeds_capacity(grid):
+        yield (
+            f"radio.spectral_efficiency = {radio.spectral_efficiency:g}: the error-free downlink keeps this "
+            "rate where its capacity is lower; lower it, for which budgets and slots then reserve more"
+        )
     yield from _unused_slot_warnings(grid)
+
+
+def _exceeds_capacity(grid: SlotGrid) -> bool:
+    """Say whether the lowest rate of a downlink is above its weakest link's capacity in over 1 % of fades."""
+    radio = grid.experiment.radio
+    if grid.of_gossip.has_ideal_downlink or radio.spectral_efficiency <= _OUTAGE_RATE:
+        return False
+    weakest_db = min(link["mean_snr_db"][client] for client, link in grid.network.graph[SERVER].items())
+    return bool(in_outage(radio, 10 ** (weakest_db / 10) * equally_likely_gains(radio.fade)).mean() > 0.01)
 
 
 def _matters(experiment: Experiment, share: float, exchange_s: float) -> bool:

@@ -200,6 +200,8 @@ def _override_in_container(override: str, mounted: Experiment) -> str:
     if key not in (*FILE_KEYS, *PART_KEYS, *files_read(mounted)):
         return override
     value = value_of(mounted, key)
+    if not isinstance(value, str | tuple):  # numbers in place of a component
+        return override
     return f"{key}={json.dumps(value, ensure_ascii=False) if isinstance(value, tuple) else value}"
 
 

@@ -42,7 +42,7 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import clusters_of, learners, num_chosen, num_training
+from protocol.experiment.participation import SERVER, clusters_of, learners, num_chosen, num_training
 from protocol.experiment.sections.aggregation import ROBUST_RULES
 from protocol.experiment.sized import has_variable_messages, with_method, with_sizes
 from protocol.link.access.medium_access import Access, duty_wait_s
@@ -186,7 +186,7 @@ def make_plan(
         spectral_gap=spectral_gap(network.weights.toarray())
         if compares
         else _custom_gap(experiment, network),
-        packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if has_links else None,
+        packet_loss_mean=_mean_loss(experiment, links) if has_links else None,
         packet_loss_either_direction=_loss_in_either_direction(experiment, links),
         packet_loss_after_attempts=_loss_after_attempts(experiment, links),
         has_lossless_downlink=(has_server and experiment.radio.kind == "analog")
@@ -231,6 +231,13 @@ def make_plan(
     )
 
 
+def _mean_loss(experiment: Experiment, links: Sequence[PlannedLink], attempts: int = 1) -> float:
+    """Return the mean share of packets that fail in so many attempts; an ideal downlink is left out."""
+    if experiment.aggregation.has_ideal_downlink:
+        return fmean(link.packet_loss[link.devices.index(SERVER)] ** attempts for link in links)
+    return float(np.mean([fmean(loss**attempts for loss in link.packet_loss) for link in links]))
+
+
 def _loss_in_either_direction(experiment: Experiment, links: Sequence[PlannedLink]) -> float | None:
     """Return the share of packets that symmetric gossip leaves out, if an error rate or a table is given."""
     radio = experiment.radio
@@ -248,7 +255,7 @@ def _loss_after_attempts(experiment: Experiment, links: Sequence[PlannedLink]) -
     attempts = experiment.radio.attempts
     if not (links and attempts > 1 and _has_independent_losses(experiment)):
         return None
-    return float(np.mean(np.array([link.packet_loss for link in links]) ** attempts))
+    return _mean_loss(experiment, links, attempts)
 
 
 def _has_independent_losses(experiment: Experiment) -> bool:

@@ -44,7 +44,7 @@ class ChannelState:
     slots: Ints
     """The time slot of each device. Devices with the same slot send at once, as all do without TDMA."""
     values: Mapping[str, Floats]
-    """The `values` of the policy's `Decision`, such as the resource block of each device."""
+    """The `values` of the policy, such as resource blocks; floats, so index with `astype(int)`."""
     points_m: Floats
     """The x, y and height of all devices in metres, shape (num_devices, 3)."""
     memory: dict[Any, Any]

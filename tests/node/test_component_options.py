@@ -22,7 +22,9 @@ from tests.support.rehearsal import rehearse
 RELEASES = Path(__file__).parents[1] / "releases"
 RELEASE_0_2 = "1f7124b"
 RELEASE_0_5 = "c4a4a6d9"
+WITH_FIRST_BUDGET_COMPONENT = ("harvest_joules", "capacity_joules", "options")
 NEEDS = {
+    "budget.harvest_joules": ["budget.joules=1"],
     "radio.transceiver": ["radio.kind=analog"],
     "task.reward": ["task.kind=grpo", "data.kind=sums", "model.kind=deepseek", "model.size=pocket"],
 }
@@ -35,13 +37,14 @@ class Called(BaseException):
 def settings_after(release, section):
     recorded = {line.split()[1] for line in json.loads((RELEASES / f"{release}.json").read_text())}
     names = Experiment.model_fields[section].annotation.model_fields
+    recorded |= {f"budget.{name}" for name in WITH_FIRST_BUDGET_COMPONENT}
     return [name for name in names if f"{section}.{name}" not in recorded]
 
 
 def stored_with(folder, key, parameters, options, *, as_overrides=False):
     """Return an experiment with one component, after it has been written and read as for a resume."""
     section, name = key.split(".")
-    first = "first, " if key in ("policy.kind", "radio.transceiver", "data.encoder") else ""
+    first = "first, " if key in ("policy.kind", "radio.transceiver", "radio.channel", "data.encoder") else ""
     code = f"def part({first}{', '.join(parameters)}):\n    raise sys.modules['{__name__}'].Called(locals())"
     (folder / "own.py").write_text(f"import sys\n{code}")
     table = {name: ["own:part"] if key == "log.sinks" else "own:part"}
@@ -119,3 +122,8 @@ def test_an_optimiser_gets_a_precision_that_has_stayed_a_setting(tmp_path):
     experiment = stored_with(tmp_path, "training.optimiser", ["precision='mine'"], {})
     training = experiment.training.model_copy(update={"precision": "bfloat16"})
     assert received(experiment.model_copy(update={"training": training}))["precision"] == "bfloat16"
+
+
+def test_an_option_named_channel_may_have_a_colon(tmp_path):
+    experiment = stored_with(tmp_path, "radio.path_loss", ["channel"], {"channel": "tr38901:uma"})
+    assert received(experiment) == {"channel": "tr38901:uma"}

@@ -5,7 +5,7 @@ from pydantic import Field
 from pydantic._internal._docs_extraction import extract_docstrings_from_cls
 
 from protocol.documented import Documented
-from protocol.experiment.sections.budget import Budget
+from protocol.experiment.base.per_device import Uniform
 from protocol.experiment.sections.runtime import Log
 from protocol.wire.link_counts import LinkCounts
 
@@ -30,7 +30,7 @@ def described(model):
     return {name: one.get("description") for name, one in model.model_json_schema()["properties"].items()}
 
 
-@pytest.mark.parametrize("model", [Budget, Log, LinkCounts])
+@pytest.mark.parametrize("model", [Uniform, Log, LinkCounts])
 def test_descriptions_are_those_of_pydantic(model):
     assert described(model) == dict.fromkeys(model.model_fields) | extract_docstrings_from_cls(
         model, use_inspect=True

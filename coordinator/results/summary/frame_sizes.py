@@ -27,6 +27,7 @@ def frame_size_warnings(run: History, experiment: Experiment) -> Iterator[str]:
         # Papers often count only uplinks, whose overhead a large downlink would hide.
         uplinks = SentSizes.sum(sizes[experiment.aggregation.num_servers :])
         yield from _overhead(experiment, uplinks if uplinks.frames else total)
+        yield from _coding_cost(run, experiment)
     unfilled = 1 - total.values / total.max_values
     air_s = max(device.air_s for device in run.devices)
     exchanges_s = air_s - max(device.compute_air_s for device in run.devices)
@@ -52,3 +53,16 @@ def _overhead(experiment: Experiment, sent: SentSizes) -> Iterator[str]:
         f"checksums, scales and padding add {ratio - 1:.0%} to the bits that a paper would count for the "
         f"{'uplinks' if has_uplinks else 'digital frames'}; {', or '.join(remedies)}"
     )
+
+
+def _coding_cost(run: History, experiment: Experiment) -> Iterator[str]:
+    """Warn of the energy of compression in a run whose training is free."""
+    coding_j = sum(device.compute_j for device in run.devices)
+    tx_j = sum(link.tx_j for link in run.links.values())
+    is_only_coding = experiment.codec.compresses and experiment.device.cycles_per_sample == 0
+    if is_only_coding and coding_j > MAX_OVERHEAD * tx_j > 0:
+        yield (
+            f"codec.kind = {short(experiment.codec.kind)}: computing it adds {coding_j / tx_j:.0%} to the "
+            "transmit energy; to leave that out, as most papers do, set device.switched_capacitance = 0 "
+            "and device.cpu_hz = 1e12"
+        )

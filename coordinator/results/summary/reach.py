@@ -130,6 +130,8 @@ def _idle_devices(
             continue
         if not _has_trained(run, device) and (device in separation.lost or not is_by_chance):
             idle[_why_untrained(run, experiment, device, separation.lost)].append(device)
+        elif device in cut_off and experiment.budget.recharges and not _has_trained(run, device):
+            idle[_why_untrained(run, experiment, device)].append(device)
         elif device in cut_off:
             unheard.add(device)
     if unheard:
@@ -146,10 +148,16 @@ def _why_untrained(run: History, experiment: Experiment, device: int, lost: Coll
     if device in lost:
         return "lost before the first exchange"
     if experiment.budget.recharges:
+        radio = experiment.radio
+        has_lowest_rate = radio.has_capacity_rate and (
+            radio.has_custom_channel or radio.coherence_packets > 0
+        )
+        rate = ", or raise radio.spectral_efficiency, the rate of that worst case" * has_lowest_rate
+        idling = ", or lower device.idle_power_w" * (experiment.device.idle_power_w > 0)
         by_policy = ", or the policy never chose them" * (experiment.policy.kind != "none")
         return (
             f"the batteries never held the worst-case energy of a round{by_policy}; raise budget.joules, "
-            "harvest_joules or capacity_joules, or lower device.idle_power_w"
+            f"harvest_joules or capacity_joules{rate}{idling}"
         )
     if totals.choices and not (totals.choices.sends and totals.choices.local_steps):
         hint = "; a common cause is that state.loss is NaN at first, or state.energy_left_j infinite"

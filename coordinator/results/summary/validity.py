@@ -6,10 +6,11 @@ Each kind of reason has one function, and `invalid_reasons` lists all of them.
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from math import isfinite
+from math import inf, isfinite
 from pathlib import Path
 
 from coordinator.results.history.device_warnings import name_devices
+from coordinator.results.history.energy_totals import by_device
 from coordinator.results.history.history import History
 from coordinator.results.summary.analog_costs import analog_cost_warnings
 from coordinator.results.summary.evaluation_cost import slow_evaluation_warnings
@@ -28,6 +29,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, has_stale_clients
 from protocol.experiment.sections.learning import EQUAL_REWARDS
 from protocol.host.storage.run_files import privacy_file
+from protocol.radio.hardware import hardware
 from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
 
 MAX_MISSED = 0.01
@@ -65,6 +67,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_equal_rewards(run, experiment),
         *_no_rounds(run, experiment),
         *_spent_server(run, experiment),
+        *_reserved_lowest_rate(run, experiment),
         *unspent_budgets_of_run(run, experiment),
         *analog_cost_warnings(run, experiment),
         *frame_size_warnings(run, experiment),
@@ -120,6 +123,26 @@ def _spent_server(run: History, experiment: Experiment) -> tuple[str, ...]:
         for left in run.left
         if experiment.aggregation.kind == "server" and left.device == SERVER
         if left.rounds < experiment.rounds and not experiment.validation.is_on
+    )
+
+
+def _reserved_lowest_rate(run: History, experiment: Experiment) -> tuple[str, ...]:
+    """Say why devices have left with most of their energy, if the rate follows the capacity."""
+    budget = experiment.budget
+    if not experiment.radio.has_idealised_rate or {"seconds", "run_seconds"} & set(budget.limited):
+        return ()
+    spent = by_device(run.devices)
+    early = [one.device for one in run.left if one.rounds < experiment.rounds]
+    rich = [one for one in early if 2 * spent[one].total < hardware(experiment, one).budget_j < inf]
+    has_other_end = experiment.validation.is_on or (
+        experiment.aggregation.num_servers and SERVER in early and SERVER not in rich
+    )
+    if not rich or has_other_end:
+        return ()
+    return (
+        f"{name_devices(sorted(rich))} left with most of the energy unspent, since a budget reserves an "
+        f"exchange at radio.spectral_efficiency = {experiment.radio.spectral_efficiency:g}; raise that "
+        "lowest rate",
     )
 
 
@@ -242,6 +265,8 @@ def _no_exchange(run: History, experiment: Experiment) -> str:
     reasons = {reason for link in run.links.values() for reason in +link.missing}
     if not (is_intended and is_disturbed) or reasons - {"wall", "dead"} or is_only_slow(run, experiment):
         return ""
+    if not run.died and (left := next((one for one in run.left if not one.rounds), None)):
+        return f"no exchange took place, since device {left.device} left before its first: {left.reason}"
     if not (run.links or run.died or run.incarnations):
         return "no exchange took place, since no neighbour joined in time: raise runtime.start_devices"
     return (

@@ -84,6 +84,8 @@ def set_up(options: LinkOptions) -> Sweep:
             f"radio.kind = {base.radio.kind}: hearsay link simulates digital radios only; "
             f"use --set radio.kind=digital"
         )
+    if base.radio.has_custom_channel:
+        raise BadInput("radio.channel: hearsay link measures one link of the built-in channel; leave it out")
     if base.radio.snr == "none":
         raise BadInput("radio.packet_loss, radio.ber: hearsay link derives these from an SNR; leave them out")
     numbers = {name: _number(name, text, f"--{name} {text}") for name, text in options.numbers.items()}

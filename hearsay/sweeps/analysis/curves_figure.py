@@ -34,6 +34,8 @@ MAX_CURVES = 2 * len(COLOURS)
 """Curves of one colour differ in both dashes and markers."""
 LABELS = {
     "round": "Round",
+    "battery_joules": "Battery charge (J)",
+    "harvested_joules": "Harvested energy (J)",
     "air_s": "Simulated time (s)",
     "joules": "Energy of all devices (J)",
     "wall_s": "Wall-clock time (s)",

@@ -1,5 +1,6 @@
 """The axes of a sweep on the command line: KEY=FIRST:LAST:STEP, KEY=A,B,C or KEY=VALUE."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import prod
@@ -41,7 +42,8 @@ def _axis(argument: str) -> Axis:
         raise BadInput(
             f"{argument}: expected KEY=VALUES, as in radio.tx_power_dbm=0:20:5 or graph.kind=ring,complete"
         )
-    if ":" in text and key not in PART_KEYS:  # there it is a name, FILE:FUNCTION
+    is_name = key in PART_KEYS and not re.fullmatch(r"[-+.\deE]+(:[-+.\d][-+.\deE]*)+", text)  # FILE:FUNCTION
+    if ":" in text and not is_name:
         return Axis(key, tuple(f"{v:f}" for v in parse_range(text, where=argument, max_values=MAX_POINTS)))
     texts = _split(text)
     if not all(texts):

@@ -35,6 +35,7 @@ from node.transport.payloads import SendBuffer
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.participation import SERVER
 from protocol.link.access.medium_access import Access
+from protocol.link.access.rhythm import training_s
 from protocol.link.access.star import Signalling, Star, Turn
 from protocol.link.quality import Quality
 from protocol.policy.decision import TOLERANCE
@@ -265,6 +266,9 @@ class SchedulingServer(ScheduledRole):
             self._drop_late(round_, ends_s)
             yield from combining
         end_air_s = max(radio.air_s, min(max(ends_s.values(), default=0.0), self._deadline_air_s))
+        if self._experiment.budget.recharges and not (self._training or self._trains):
+            # As in gossip, or waiting for energy would take no time.
+            end_air_s = min(radio.air_s + max(training_s(self._experiment)), self._deadline_air_s)
         self._send_time((*self._peers.neighbours,), END, end_air_s)
         self._links.link.end_air_s = end_air_s
 

@@ -28,6 +28,8 @@ PARTS = {
 }
 """Section -> its keys that may name a custom component."""
 PART_KEYS = tuple(f"{section}.{name}" for section, names in PARTS.items() for name in names)
+NUMERIC_PART = "budget.harvest_joules"
+"""The one of these keys that also takes numbers, lists and ranges."""
 
 _BuiltIn = TypeVar("_BuiltIn")
 Value: TypeAlias = "str | bool | int | float | tuple[Value, ...]"

@@ -78,7 +78,12 @@ def gather_options(table: Table, written: Sequence[str] | None = None, folder: P
         taken = {one for part in parts for one in read_keywords(part, folder)}
         if "data.encoder" in own:  # a usual name of its first parameter
             taken.discard("text")
-        taken -= {key.partition(".")[2] for key in own}  # as in `def interfere(channel)`
+        for key in (one.partition(".")[2] for one in own):
+            # No component is its own option, as it would be with `def interfere(channel)`.
+            if key in taken and not any(
+                key in (read_parameters(one, folder) or ()) for one in parts if one != section[key]
+            ):
+                taken.discard(key)
         moved = {
             key: section.pop(key)
             for key in list(section)

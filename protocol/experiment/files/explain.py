@@ -9,6 +9,7 @@ from pydantic import BaseModel, Tag, ValidationError
 from pydantic.fields import FieldInfo
 from pydantic_core import ErrorDetails
 
+from protocol.experiment.base.custom_component import NUMERIC_PART
 from protocol.experiment.base.refusal import Refusal, Refused
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
@@ -109,6 +110,8 @@ def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
         return f"{given}: expected a list, as in {suggest_list(value) or f'[{_shown(value)}]'}"
     if fault["type"] in ("int_parsing", "float_parsing") and (hint := suggest_number(key, value, unit)):
         return f"{given}: {hint}"
+    if fault["type"] == "float_parsing" and key == NUMERIC_PART:
+        return f"{given}: expected joules, a list of them, or a FILE:FUNCTION, which can read a table"
     if isinstance(value, dict) and key in settings_of(""):
         return f"{where}: is a setting, not a section; write {where} = VALUE before the first section"
     if fault["type"] == "string_pattern_mismatch" and fault["loc"][-1] == "own":

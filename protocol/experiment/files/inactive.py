@@ -74,6 +74,10 @@ WHY_NOT: Mapping[tuple[str, str], tuple[Reason, str]] = {
     ),
     ("aggregation.rule", "aggregation.kind = tree"): (Reason.MATHEMATICS, "only sums are passed on"),
     ("aggregation.rule", "aggregation.kind = ring"): (Reason.MATHEMATICS, "only sums are passed on"),
+    ("radio.interference", "aggregation.kind = server"): (
+        Reason.NOT_IMPLEMENTED,
+        "uplinks are orthogonal, unless a function in radio.channel lets them interfere",
+    ),
     ("graph.kind", _ONE_STAR): (Reason.MATHEMATICS, "the graph of one server is a star"),
     ("trace.contacts", _ONE_STAR): (
         Reason.NOT_IMPLEMENTED,

@@ -144,6 +144,8 @@ def settings_meant(name: str, value: str | None) -> dict[str, str | None]:
         for found in (keys, with_unit, by_other_name):
             if numeric := [key for key in found if _takes_numbers(key)]:
                 return dict.fromkeys(numeric, value)
+    if word == "channel" and ":" not in value:  # other tools mean the radio or its fading
+        keys = ["radio.kind"]
     if keys == ["radio.kind"]:
         if profile := _RADIOS.get(_normalised(value)):
             return {"radio.profile": profile}
@@ -326,9 +328,9 @@ def _other_setting(key: str, value: str) -> str:
     word = _normalised(value)
     if key == "aggregation.kind" and word.startswith("fed"):
         return 'named methods, such as method = "fedavg", are set outside of any section'
-    if key == "radio.kind" and word in _RADIOS:
+    if key in ("radio.kind", "radio.channel") and word in _RADIOS:
         return f'real radios are set by radio.profile = "{_RADIOS[word]}"'
-    if key == "radio.kind" and _is_fading(value):
+    if key in ("radio.kind", "radio.channel") and _is_fading(value):
         return f'this channel is set by radio.fading = "{choice_meant("radio.fading", value)}"'
     if key == "data.kind" and word.endswith((".csv", ".parquet", ".xlsx", ".npz")):
         return f'for a table, set data.kind = "table" and data.file = {value!r}'

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from math import inf, isfinite
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -24,11 +24,13 @@ class Budget(Section):
     """Energy budget of all devices together. Each gets an equal share, at most its own `joules`."""
     run_seconds: Annotated[float, Field(gt=0)] = inf
     """Simulated time by which every device must have finished, even if its own `seconds` allows more."""
-    harvest_joules: OrCustom[Annotated[PerDevice, Each(ge=0, le=1e12)]] = 0.0
+    harvest_joules: OrCustom[Annotated[PerDevice | Literal["none"], Each(ge=0, le=1e12, word="none")]] = (
+        "none"
+    )
     """Energy that charges a device's battery at the end of each round. A device whose battery cannot pay for
     a round then rests, instead of leaving the run. A custom function returns this energy for a `device` and a
     `round`, and can draw from `rng`."""
-    capacity_joules: Annotated[PerDevice, Each(gt=0), When("harvest_joules != 0")] = inf
+    capacity_joules: Annotated[PerDevice, Each(gt=0), When("harvest_joules != none")] = inf
     """The most energy that a battery holds, also at the start."""
     options: Options = ()
     """Options of a custom harvest; a file has them beside its name."""
@@ -36,7 +38,7 @@ class Budget(Section):
     @property
     def recharges(self) -> bool:
         """Whether `joules` is the charge of a battery, and no limit for the run."""
-        return self.harvest_joules != 0
+        return self.harvest_joules != "none"
 
     @property
     def limited(self) -> list[str]:

@@ -153,7 +153,7 @@ class Radio(Section):
     """The fixed rate, or the lowest adaptive rate, in bit/s/Hz. Slots and budgets are planned for it."""
     rate: Annotated[
         Literal["fixed", "adaptive"],
-        When(*_PACKETS_OR_SHANNON_DOWNLINK, f"{_CONSTELLATION} or kind = analog"),
+        When(*_PACKETS_OR_SHANNON_DOWNLINK, "unless radio.phy.kind = oqpsk|gfsk|chirp"),
     ] = "fixed"
     """Rate adaptation. `fixed`: always use `modulation`. `adaptive`: for each frame, use the fastest
     modulation that meets `target_packet_loss`; with `modulation = "shannon"`, send at the capacity of the

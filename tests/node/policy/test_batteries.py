@@ -3,10 +3,12 @@
 import numpy as np
 import pytest
 
+import hearsay
 from coordinator.results.history import frames
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.history.history import history
 from hearsay import Decision
+from hearsay.sweeps.points.axes import parse_axes
 from node.radio.harvest import create_battery, harvest_j
 from protocol.errors import BadInput
 from tests.support.channels import CHANNELS
@@ -26,6 +28,10 @@ kinds = pytest.mark.parametrize("kind", [[], SERVER], ids=["gossip", "server"])
 
 def sun(device, rng, scale=0.005):
     return rng.exponential() * scale * (1 + device)
+
+
+def unseeded():
+    return np.random.default_rng().random()
 
 
 def constant(value):
@@ -165,3 +171,39 @@ def test_a_bad_harvest_is_named(value):
     )
     with pytest.raises(BadInput, match="round 3: device 1: returns"):
         harvest_j(experiment, 1, 3)
+
+
+def test_a_harvest_that_does_not_repeat_is_named():
+    assert "without a seed" in warnings_of(
+        with_settings(*BATTERY, f"budget.harvest_joules={__name__}:unseeded")
+    )
+    assert "may differ" not in warnings_of(with_settings(*SUN))
+
+
+@kinds
+def test_a_round_in_which_all_rest_takes_time(kind):
+    station = ["aggregation.server_trains=false"] * bool(kind)
+    table = rounds_of(*IDEAL, *BATTERY, "budget.harvest_joules=0", *kind, *station)
+    own = table[table.device == 1]
+    assert own.trains.sum() == 1
+    assert own.air_s.tolist() == pytest.approx(0.128 * np.arange(1, 13))
+
+
+def test_a_small_battery_is_also_named_among_sampled_clients():
+    settings = (
+        "aggregation.participation=0.75",
+        "budget.capacity_joules=[1, 0.001, 1, 1]",
+        "budget.harvest_joules=1",
+    )
+    assert "the batteries never held" in warnings_of(with_settings(*IDEAL, *SERVER, *settings, "rounds=30"))
+
+
+@pytest.mark.parametrize("harvest", [2, [1, 2], np.array([1.0, 2.0]), {"low": 2, "high": 2}])
+def test_python_takes_numbers_in_place_of_a_function(harvest):
+    experiment = hearsay.load_experiment({"devices": 2, "budget.joules": 1, "budget.harvest_joules": harvest})
+    assert harvest_j(experiment, 1, 0) == 2
+
+
+def test_a_sweep_takes_a_range_of_harvests():
+    [axis] = parse_axes(["budget.harvest_joules=0:1e-2:5e-3"])
+    assert [float(value) for value in axis.texts] == [0, 0.005, 0.01]

@@ -8,6 +8,7 @@ from scipy.stats import binom
 
 from coordinator.launch.describe import packet_error_tables
 from coordinator.network.network import lay_out
+from hearsay.planning.plan import _mean_loss, _planned_links
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.toml_file import dump, files_copied, load
@@ -293,3 +294,13 @@ def test_a_message_arrives_whole_or_not_at_all(tmp_path, is_by_link):
 def test_a_packet_for_a_whole_model_names_the_remedy():
     with pytest.raises(BadInput, match='loss_unit = "message"'):
         with_settings("codec.packet_bytes=130000")
+
+
+def test_an_ideal_downlink_needs_no_cells_and_is_in_no_mean(tmp_path):
+    settings = "aggregation.kind=server", "aggregation.downlink=ideal"
+    losses = np.full((3, 3), np.nan)
+    losses[1:, 0] = 0.1, 0.5
+    experiment = with_loss_file(tmp_path, *settings, losses=losses)
+    assert _mean_loss(experiment, [*_planned_links(experiment, lay_out(experiment))]) == pytest.approx(0.3)
+    with pytest.raises(BadInput, match="put the uplinks in the first column"):
+        lay_out(with_loss_file(tmp_path, *settings, losses=losses.T))

@@ -7,7 +7,9 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
+from coordinator.schedule.overhead import overhead_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.server.replay import price_server
 from protocol.experiment.base.codec_specs import CODEC_SPECS
 from protocol.link.channel import frame_layout
@@ -115,3 +117,30 @@ def test_overhead_beyond_five_per_cent_is_named_with_its_factor(settings, bits, 
     ratio = rehearse(experiment).total("tx_air_s", 1) / (3 * 563 * bits / 1e6)
     assert (ratio > 1.05) == warns
     assert re.findall(r"transmit energy by ([\d.]+)", warnings_of(experiment)) == [f"{ratio:.3f}"] * warns
+
+
+@pytest.mark.parametrize("setting", ["budget.joules=0.001", "radio.access=tdma"])
+def test_budgets_and_slots_reserve_no_more_for_the_downlink_than_with_qpsk(setting):
+    settings = [*PAPER, *SERVER, "radio.kind=analog", "radio.snr_db=5", setting]
+    experiment = with_settings(*settings)
+    shannon = rehearse(experiment)
+    assert shannon.rounds(0) == 3
+    assert shannon.air_s(0) <= rehearse(with_settings(*settings, "radio.modulation=qpsk")).air_s(0)
+    grid = SlotGrid(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment))
+    assert "where its capacity is lower" in "".join(overhead_warnings(grid))
+
+
+@pytest.mark.parametrize(
+    ("settings", "remedy", "words"),
+    [
+        (["budget.joules=0.003"], "radio.spectral_efficiency=1", "raise that lowest rate"),
+        (
+            ["codec.kind=rotated", "codec.packet_bytes=512"],
+            "device.switched_capacitance=0",
+            "computing it adds",
+        ),
+    ],
+)
+def test_other_departures_from_papers_are_named_with_a_remedy_that_works(settings, remedy, words):
+    assert words in warnings_of(with_settings(*PAPER, *settings))
+    assert words not in warnings_of(with_settings(*PAPER, *settings, remedy))

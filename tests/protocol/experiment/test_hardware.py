@@ -250,6 +250,8 @@ def test_stream_numbers_of_quantities():
         ("TX_POWER_DBM", 3),
         ("BUDGET_J", 4),
         ("BUDGET_AIR_S", 5),
+        ("HARVEST_J", 6),
+        ("CAPACITY_J", 7),
     ]
 
 

@@ -115,6 +115,8 @@ OTHER = {
     "radio.snr": "given",
     "radio.snr_db": 8.0,
     "radio.packet_loss": 0.5,
+    "radio.loss_unit": "message",
+    "budget.capacity_joules": 1e-6,
     "radio.ber": 1e-3,
     "radio.path_loss": "free_space",
     "radio.path_loss_exponent": 2.7,
@@ -204,6 +206,7 @@ SPARSE = {
     "radio.symmetric": False,
 }
 WITH = {
+    ("budget.harvest_joules", 0.1): {"budget.joules": 0.5},
     ("aggregation.method", "sparseloco"): SPARSE,
     ("codec.kind", "sparse_signs"): SPARSE,
     ("graph.kind", "geometric"): {"graph.radius_m": 90.0},
@@ -246,6 +249,7 @@ CONTENDED = {"radio.access": "csma", "radio.cast": "unicast"}
 POWER = {"radio.access": "csma", "radio.sensing": "power"}
 SHARE_SLOTS = {"devices": 6, "graph.kind": "ring"}
 BESIDE = {
+    "radio.loss_unit": {"radio.packet_loss": 0.5},
     "mobility.kind": {"rounds": 3, "mobility.round_s": 30.0},
     "device.sleep_power_w": {"graph.sleep_share": 0.4},
     "aggregation.correction_scale": {
@@ -282,6 +286,7 @@ NEEDS_MORE = {
 }
 """Patterns of the keys that have no effect with the smallest number of devices, or of rounds."""
 ANY_BUT = {
+    "budget.harvest_joules": 0.1,
     "aggregation.clusters": 2,
     "aggregation.kind": "gossip",
     "aggregation.outer_adam": False,
@@ -482,7 +487,7 @@ def test_needs_are_covered():
         r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py
         r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.(text|quoting|classes|schema_from)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
-        r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|transceiver|turns|min_band_share)$"
+        r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|transceiver|channel|turns|min_band_share)$"
     )
     tried = OTHER.keys() | {key.rpartition(".")[0] for key in OTHER}
     assert [key for key in NEEDS if key not in tried and not untried.match(key)] == []

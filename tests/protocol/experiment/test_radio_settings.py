@@ -32,7 +32,7 @@ SECTIONS = {
     "runtime": Runtime,
 }
 
-OWN = {"options", "rule", "transceiver"}
+OWN = {"options", "rule", "transceiver", "channel"}
 """Keys that only custom components need."""
 
 
@@ -101,6 +101,8 @@ BAD_VALUES = {
         "interference": ("'ignore'", "expected 'avoid', 'add' or 'none'"),
         "interference_margin_db": ("-1", "must be >= 0 and <= 100 dB"),
         "cast": ("'multicast'", "expected 'broadcast' or 'unicast'"),
+        "loss_unit": ("'x'", "expected 'packet' or 'message'"),
+        "channel": ("'mimo'", "expected 'built_in'"),
         "transceiver": ("'mimo'", "expected 'inversion'"),
         "phy": ("7", "expected a section with settings"),
         "analog": ("7", "expected a section with settings"),
@@ -718,6 +720,7 @@ TRACKING = Experiment(
     ),
 )
 GIVEN = [Experiment(radio=Radio(snr="none", **{key: 0.1})) for key in ("packet_loss", "ber")]
+GIVEN.append(Experiment(radio=Radio(snr="none", packet_loss=0.1, loss_unit="message")))
 SLEEPING = Experiment(graph=Graph(sleep_share=0.1), device=Device(sleep_power_w=1e-5))
 CHIRPS = PhySection(
     kind="chirp", preamble_symbols=2.5, header_bytes=1, max_payload_bytes=9, gap_s=0.1, spreading_factor=8

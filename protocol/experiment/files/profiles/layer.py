@@ -5,6 +5,7 @@ The experiment keeps the values and not the name, so a run folder depends on no 
 
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -84,6 +85,9 @@ def with_profile(
     if profile.is_idealised and has_shannon_rate and not _has_capacity(written):
         others = {key: value for key, value in profile.settings.items() if key not in _RATE}
         profile = profile._replace(settings=others)
+    elif profile.is_idealised and has_shannon_rate and _reserves_analog_downlink(written):
+        others = {key: value for key, value in profile.settings.items() if key != "radio.spectral_efficiency"}
+        profile = profile._replace(settings=others)
     for key in _of_former_radio(written, profile) if is_new else ():
         if not names_key(overridden, key):
             before = written.pop(key)
@@ -122,12 +126,29 @@ def _has_capacity(written: dict[str, object]) -> bool:
 
     An analog radio has one in the downlink of a server. The refreshes of analog gossip keep their modulation.
     """
+    settings = _with_implied(written)
+    has_digital_links = settings.get("radio.kind") != "analog" or settings.get("aggregation.kind") == "server"
+    return has_digital_links and settings.get("radio.snr") not in ("trace", "none")
+
+
+def _reserves_analog_downlink(written: dict[str, object]) -> bool:
+    """Say whether energy budgets or slots plan the downlink of an analog radio for its lowest rate.
+
+    That downlink has no outages, so it can keep the usual lowest rate. With that of the profile, they would
+    reserve 200 times as much.
+    """
+    settings = _with_implied(written)
+    limits = ["budget.run_joules"]
+    limits += ["budget.joules"] * (settings.get("budget.harvest_joules", "none") == "none")
+    has_budget = any(names_key(limits, key) and value != inf for key, value in settings.items())
+    return settings.get("radio.kind") == "analog" and (has_budget or settings.get("radio.access") == "tdma")
+
+
+def _with_implied(written: dict[str, object]) -> dict[str, object]:
     settings: dict[str, object] = {}
     for key, value in written.items():
         settings |= implied_by(key, written) if value != "" else {}
-    settings |= written
-    has_digital_links = settings.get("radio.kind") != "analog" or settings.get("aggregation.kind") == "server"
-    return has_digital_links and settings.get("radio.snr") not in ("trace", "none")
+    return settings | written
 
 
 def _with_status(profile: Profile, keys: Sequence[str], status: str) -> list[str]:
