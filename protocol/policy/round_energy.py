@@ -106,16 +106,13 @@ class RoundEnergy:
         seconds = np.zeros(experiment.devices)
         for device, own in enumerate(self._fleet):
             # With local epochs the planned step is the mean one, and the first steps of a pass are longer.
-            cycles = own.cycles_per_sample * min(
-                decided.local_steps[device] * samples, own.local_steps * own.batch_size
-            )
-            coding = experiment.aggregation.gossip_steps * coding_cycles(
-                experiment, self._channels.frames.layout, num_links[device]
-            )
+            num_samples = min(decided.local_steps[device] * samples, own.local_steps * own.batch_size)
+            cycles = own.cycles_per_sample * num_samples
+            coding = coding_cycles(experiment, self._channels.frames.layout, num_links[device])
+            coding *= experiment.aggregation.gossip_steps
             speed = decided.cpu_hz[device] / own.cpu_hz
-            top_speed = (
-                1.0 if isfinite(min(own.budget_j, own.budget_air_s)) else speed
-            )  # a budget may raise it
+            has_budget = isfinite(min(own.budget_j, own.budget_air_s))  # which may raise the frequency
+            top_speed = 1.0 if has_budget else speed
             joules[device] = own.compute_j(top_speed**2 * cycles + coding)
             seconds[device] = own.compute_air_s(cycles / speed + coding)
         return joules, seconds
