@@ -202,6 +202,9 @@ class Averager:
 
     def _finish_training(self, round_: int, learned: LocalUpdate) -> None:
         """Tell the other components of the local steps, and let the next device of this worker train."""
+        if self.radio.wall_time:
+            has_trained = bool(learned.trained and learned.trained.local_steps)
+            self.radio.charge_wall_time(self.planner.cpu_hz(round_), is_idle=not has_trained)
         self._tell_policy(learned)
         self._tell_method(learned)
         call = RESYNC_CALL if self.resync else ROUND_CALL if self.secure else 0

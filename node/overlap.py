@@ -99,6 +99,9 @@ class BackgroundExchange:
         for stage in get_args(Stage):
             watch.set_aside(stage, -hidden_share * spent_wall_s[stage])
         watch.lap("train")
+        radio = self._averager.radio
+        if radio.wall_time:  # the hidden steps cost energy, but no further time
+            radio.ledger.compute(radio.hardware.cpu_hz * hidden_share * total_wall_s)
 
     def result(self, num_steps: int) -> Outcome:
         """After `wait`, return the outcome or raise the error; num_steps: those that overlap the exchange."""

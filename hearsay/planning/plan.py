@@ -213,6 +213,7 @@ def make_plan(
             *unspent_budgets(experiment, {k: (own.joules, own.air_s) for k, own in enumerate(run.devices)}),
             *limiting_budget(experiment, {k: own.local_steps_first for k, own in enumerate(run.devices)}),
             *policy_warnings(inputs, access),
+            *_wall_time_warnings(experiment),
             *hearing_warnings(grid),
             *overhead_warnings(grid),
             *staleness_warnings(experiment),
@@ -356,6 +357,14 @@ def _has_random_order(experiment: Experiment) -> bool:
     aggregation, radio = experiment.aggregation, experiment.radio
     is_random = radio.attempts > 1 or (radio.kind == "digital" and radio.rate == "adaptive")
     return aggregation.has_buffer and is_random and num_chosen(experiment) < len(learners(experiment))
+
+
+def _wall_time_warnings(experiment: Experiment) -> Iterator[str]:
+    if experiment.device.compute == "wall":
+        yield (
+            "device.compute = wall: only a run shows how long the steps take, so the times and energies of "
+            "computing in this plan do not apply; hearsay bench latency measures a round"
+        )
 
 
 def _warnings(experiment: Experiment, access: Access, described: Description) -> Iterator[str]:

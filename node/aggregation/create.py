@@ -48,7 +48,6 @@ from node.radio.codecs.codec import Codec
 from node.radio.create import allreduce_codec, create_link, gossip_codec, server_codecs
 from node.radio.phy import FrameFormat
 from node.radio.radio import RadioState
-from node.radio.real_time_clock import RealTimeClock
 from node.transport.transport import Transport
 from protocol.experiment.participation import server_above
 from protocol.experiment.sized import has_variable_messages
@@ -388,7 +387,7 @@ class _Builder:
         runtime = self.experiment.runtime
         membership = Membership(self.welcome, peers, self.transport, self.control)
         self.on_connected(membership)
-        pacer = RealTimeClock(runtime, self.start.resume.air_s if self.start.resume else 0.0)
+        self.radio.pacer.restart(self.start.resume.air_s if self.start.resume else 0.0)
         # With gloo and nccl no device can continue alone: the transport keeps this deadline and ends the run.
         wait_wall_s = inf if self.experiment.transport.in_step else patience * runtime.liveness_wall_s
         loop = ExchangeLoop(
@@ -397,7 +396,6 @@ class _Builder:
             self.radio,
             self.control,
             self.watch,
-            pacer,
             wait_wall_s,
             limit_wall_s=runtime.round_deadline_wall_s if keeps_deadline else inf,
         )

@@ -13,7 +13,6 @@ from node.peers.inbox import Inbox, SyncInbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.radio.radio import RadioState
-from node.radio.real_time_clock import RealTimeClock
 from node.transport.transport import Outlook, PeerLost
 from protocol.errors import RunError
 from protocol.host.progress import report_progress
@@ -42,7 +41,6 @@ class ExchangeLoop:
         radio: RadioState,
         control: NewsFeed,
         watch: Stopwatch,
-        pacer: RealTimeClock,
         liveness_wall_s: float,
         *,
         limit_wall_s: float = inf,
@@ -53,7 +51,7 @@ class ExchangeLoop:
         self._radio = radio
         self._control = control
         self.watch = watch
-        self._pacer = pacer
+        self._pacer = radio.pacer
         self._liveness_wall_s = liveness_wall_s
         self._limit_wall_s = limit_wall_s
         self.is_stalled = False

@@ -13,6 +13,7 @@ from node.learning.training import Trained
 from node.radio.analog_log import AnalogLog
 from node.radio.harvest import create_battery
 from node.radio.policy import DevicePolicy, GossipPolicy
+from node.radio.real_time_clock import WallTimeClock, create_clock
 from node.radio.round_channel import RoundChannel
 from node.radio.source_log import SourceLog
 from node.radio.tally import LinkCounters, Tally
@@ -187,6 +188,9 @@ class RadioState:
         self.spent_before_j = 0.0
         """Energy spent before this round [J]."""
         self._keeps_time = experiment.runtime.clock != "wall"
+        self.pacer = create_clock(experiment)
+        self.wall_time = self.pacer if isinstance(self.pacer, WallTimeClock) else None
+        """The same clock, if it measures the time of computing."""
 
     def scheduled_grid(
         self, layout: Layout, links: Iterable[int], turns: Turns, slowest: Modulation
@@ -227,6 +231,7 @@ class RadioState:
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint."""
         self.air_s, self.spent_before_j = state["air_s"], state["spent_j"]
+        self.pacer.restart(self.air_s)
         self.until_air_s, self.is_out_of_time = state["until_air_s"], state["is_out_of_time"]
         self.sources.has_effect = state.get("mixing_has_effect", False)
         self.overlap = tuple(state.get("overlap", (0.0, 0)))
@@ -273,6 +278,7 @@ class RadioState:
     def catch_up(self, air_s: float, spent_j: float) -> None:
         """Continue in step with others, after a time in which this device was lost."""
         self.air_s, self.spent_before_j = max(self.air_s, air_s), max(self.spent_j, spent_j)
+        self.pacer.restart(self.air_s)
 
     def enter_round(self, round_: int) -> MixingRow:
         """Find the neighbours and slots of a round of a changing graph, and return the neighbours."""
@@ -351,7 +357,7 @@ class RadioState:
 
         cpu_hz: the processor frequency [Hz]; None: full speed.
         """
-        if trained is None or not self._keeps_time:
+        if trained is None or not self._keeps_time or self.wall_time:
             return
         own, measured = self.hardware, self._experiment.device.compute == "measured"
         modelled = own.cycles_per_sample * trained.samples if trained.cycles is None else trained.cycles
@@ -367,6 +373,26 @@ class RadioState:
             share = min(1.0, num_steps / trained.local_steps)
             end_air_s = max(self.air_s, end_air_s - min(exchange_air_s, share * (end_air_s - self.air_s)))
         self.advance_clock(end_air_s)
+
+    def charge_wall_time(self, cpu_hz: float | None = None, *, is_idle: bool = False) -> None:
+        """With `device.compute = "wall"`, charge the time since the last call or exchange as computing."""
+        if not self.wall_time:
+            return
+        wall_s = self.wall_time.lap_wall_s()
+        if is_idle:
+            self.advance_clock(self.air_s + wall_s)
+            return
+        before_s = self.ledger.compute_air_s
+        self.ledger.compute(self.hardware.cpu_hz * wall_s, cpu_hz)
+        self.advance_clock(self.air_s + self.ledger.compute_air_s - before_s)
+
+    @contextmanager
+    def communicating(self) -> Iterator[None]:
+        """Enclose messages between two exchanges, whose wall-clock time is no computing."""
+        self.charge_wall_time()
+        yield
+        if self.wall_time:
+            self.wall_time.lap_wall_s()
 
     def charge_coding(self, cycles: float) -> None:
         """Charge the time and energy of compressing, at full speed; the clock stops at the time budget."""

@@ -397,6 +397,7 @@ class ScriptRounds:
         averager.watch.lap("train")
         self._waits.begin(CALL_NAMES[call])
         with self._opening.postponed():
+            averager.radio.charge_wall_time()  # the steps so far belong to this round
             with averager.radio.reopening(pending.tally) if pending else nullcontext():
                 outcome = averager.collective.call(call, value, num_steps)
             if isinstance(outcome, Meeting) and (outcome.has_averaged or Call.MEAN in outcome.callers):

@@ -50,6 +50,8 @@ def cycles_warnings(
     ratio = flops_per_sample / USUAL_CYCLES
     if experiment.device.cycles_per_sample != USUAL_CYCLES or not ratio:
         return []
+    if experiment.device.compute == "wall":
+        return []
     is_wanted = wants_costs or experiment.has_script or _concerns_costs(experiment)
     is_too_high = ratio < 1 / MAX_FACTOR and is_wanted
     if not (is_too_high or ratio > MAX_FACTOR):

@@ -18,6 +18,7 @@ from coordinator.results.summary.frame_sizes import frame_size_warnings
 from coordinator.results.summary.loop_lengths import loop_warnings
 from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
+from coordinator.results.summary.pacing import late_round_warnings, missed_deadlines
 from coordinator.results.summary.reach import network_separation, reach_warnings
 from coordinator.results.summary.unspent import unspent_budgets_of_run
 from protocol.components.loader import short
@@ -32,8 +33,6 @@ from protocol.host.storage.run_files import privacy_file
 from protocol.radio.hardware import hardware
 from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
 
-MAX_MISSED = 0.01
-"""Share of deadlines that a valid run with a paced clock may miss."""
 MAX_NAMED = 2
 """Silent links that a message names; each direction counts by itself."""
 MIN_MEETINGS = 3
@@ -43,7 +42,7 @@ MIN_MEETINGS = 3
 def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
     """Return one sentence for each reason; empty for a valid run."""
     reasons = (
-        _missed_deadlines(run, experiment),
+        missed_deadlines(run, experiment),
         _silent_links(run, experiment)
         or _no_exchange(run, experiment)
         or ended_exchange(run, experiment)
@@ -73,6 +72,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *frame_size_warnings(run, experiment),
         *loop_warnings(run, experiment),
         *slow_evaluation_warnings(run, experiment),
+        *late_round_warnings(run, experiment),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
         *(majority_warnings(run, experiment) if of_scores and experiment.training.local_steps != 0 else ()),
     )
@@ -209,20 +209,6 @@ def spent_budgets(spent: Sequence[PrivacySpent], experiment: Experiment) -> tupl
     return (
         f"{limit} ended the training of {len(rounds)} of {len(spent)} devices, the first in round "
         f"{min(rounds)} of {experiment.rounds}{why}",
-    )
-
-
-def _missed_deadlines(run: History, experiment: Experiment) -> str:
-    """Check the deadlines of a paced clock: its seconds are wrong if the host was too slow."""
-    missed = run.deadlines_missed
-    # One deadline before each exchange and one at the end of the round; rounds with a schedule have no more.
-    deadlines = (experiment.aggregation.gossip_steps + 1) * run.num_reports
-    if experiment.runtime.clock != "paced" or missed <= MAX_MISSED * deadlines:
-        return ""
-    return (
-        f"{missed} of {deadlines} deadlines were missed by more than "
-        f"{experiment.runtime.deadline_slack_wall_s:g} s: this host is too slow for "
-        f"runtime.time_scale = {experiment.runtime.time_scale:g}, or the run was suspended"
     )
 
 

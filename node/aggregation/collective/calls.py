@@ -59,7 +59,8 @@ class Collective:
 
     def call(self, call: Call, value: float = 0.0, num_steps: int = 0) -> Meeting | dict[int, Notice]:
         """Meet all devices and serve one call, unless neighbours have passed, as in `Reducer.reduce`."""
-        return self._serve(call, value, num_steps)
+        with self.radio.communicating():
+            return self._serve(call, value, num_steps)
 
     def _serve(self, call: Call, value: float, num_steps: int) -> Meeting | dict[int, Notice]:
         reducer, radio, num_devices = self.reducer, self.radio, self.experiment.devices

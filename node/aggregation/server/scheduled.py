@@ -88,9 +88,10 @@ class ScheduledRole(Role, ABC):
 
     def open_round(self, round_: int) -> bool:
         """Exchange the schedule and the model, and set this device's choice; raises BadInput."""
-        self._loop.pace()
-        self._radio.reserve(self.max_energy_j)
-        self._links.run(self._loop, round_, self._radio.grid.turns, self._opening(round_))
+        with self._radio.communicating():
+            self._loop.pace()
+            self._radio.reserve(self.max_energy_j)
+            self._links.run(self._loop, round_, self._radio.grid.turns, self._opening(round_))
         choice = self._radio.choice
         assert choice is not None
         self._begin_training(round_, is_chosen=choice.trains)

@@ -111,6 +111,7 @@ class Trait(Enum):
     KNOWN_CYCLES = "the cycles of a step before the first round", Reason.NOT_IMPLEMENTED
     PEAK_POWER = "a limit on the power of each transmission", Reason.NOT_IMPLEMENTED
     KNOWN_COST = "the cost of computing in advance", Reason.NOT_IMPLEMENTED
+    ALL_AWAITED = "rounds that wait for the slowest device", Reason.NOT_IMPLEMENTED
     ONE_THREAD = "computing in one CPU thread, whose processor time it measures", Reason.NOT_IMPLEMENTED
     OWN_GPU = "one GPU per device", Reason.DEFINITION
     PROCESSES = "a transport between processes", Reason.DEFINITION

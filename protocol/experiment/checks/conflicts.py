@@ -54,6 +54,7 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
         )
     yield from check_mixing_step(experiment)
     yield from _check_gpus(experiment)
+    yield from _check_wall_time(experiment)
     yield from _check_faults(experiment)
     yield from check_attacks(experiment)
     yield from _check_fleet_changes(experiment)
@@ -124,6 +125,19 @@ def _check_gpus(experiment: UncheckedExperiment) -> Iterator[str]:
     gpus = experiment.resources.gpus
     if isinstance(gpus, tuple) and len(set(gpus)) < len(gpus):
         yield f"resources.gpus = {list(gpus)}: lists a GPU twice; list each once"
+
+
+def _check_wall_time(experiment: UncheckedExperiment) -> Iterator[str]:
+    runtime = experiment.runtime
+    if experiment.device.compute != "wall":
+        return
+    if runtime.clock == "virtual":
+        yield 'device.compute = wall: needs runtime.clock = "paced"; set that, or use measured'
+    elif runtime.time_scale < 1:
+        yield (
+            f"runtime.time_scale = {runtime.time_scale:g}: must be at least 1 with device.compute = wall, "
+            "since steps cannot take less time than they really do"
+        )
 
 
 def _check_fleet_changes(experiment: UncheckedExperiment) -> Iterator[str]:

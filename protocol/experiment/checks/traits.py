@@ -567,6 +567,10 @@ PARTS: tuple[Part, ...] = (
     Part("radio.doppler_hz and radio.doppler_hz != 0", needs=(T.KNOWN_CYCLES,)),
     Part("device.frequency = deadline", needs=(T.TRAINER, T.KNOWN_COST), breaks=(T.FREE_FREQUENCY,)),
     Part("device.compute = measured", "modelled", needs=(T.ONE_THREAD,), breaks=(T.KNOWN_COST,)),
+    # A device learns the simulated time of a slow neighbour's frame only when that frame really arrives.
+    Part("device.compute = wall", "modelled", needs=(T.ALL_AWAITED,), breaks=(T.KNOWN_COST, T.KNOWN_CYCLES)),
+    Part("aggregation.staleness_rounds", "0", breaks=(T.ALL_AWAITED,)),
+    Part(_DEADLINE, breaks=(T.ALL_AWAITED,)),
     Part("runtime.torch_threads", "1", breaks=(T.ONE_THREAD,)),
     # Hosts. Only one end of a link misses a late frame.
     Part(

@@ -442,9 +442,10 @@ class Device(Section):
     """Floating-point operations per processor cycle."""
     switched_capacitance: Annotated[PerDevice, Each(ge=0, le=1e-15), When("runtime.clock != wall")] = 1e-28
     """Effective switched capacitance kappa: a cycle at the frequency f costs kappa f^2 joules."""
-    compute: Annotated[Literal["modelled", "measured"], When("runtime.clock != wall")] = "modelled"
+    compute: Annotated[Literal["modelled", "measured", "wall"], When("runtime.clock != wall")] = "modelled"
     """Source of the computing time. `modelled`: cycles divided by frequency. `measured`: processor time on
-    this host, which needs one PyTorch thread and differs between runs."""
+    this host, which needs one PyTorch thread and differs between runs. `wall`: the wall-clock time between
+    exchanges, with any waiting for a GPU or a disk; it needs the paced clock."""
     tx_circuit_power_w: Annotated[float, Field(ge=0, le=1000), When("radio.kind = digital", _PRICED)] = 0.0
     """Circuit power P_c in watts while transmitting, in addition to the amplifier and `idle_power_w`."""
     amplifier_efficiency: Annotated[float, Field(ge=0.001, le=1), When("radio.kind = digital", _PRICED)] = 1.0

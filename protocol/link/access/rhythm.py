@@ -88,6 +88,8 @@ class Computing(NamedTuple):
 @lru_cache(maxsize=8)
 def training_s(experiment: Experiment) -> tuple[float, ...]:
     """Return the simulated seconds of one round's planned local training on each device."""
+    if experiment.device.compute == "wall":  # unknown, and a round must not wait for a guess
+        return (0.0,) * experiment.devices
     return tuple(own.compute_air_s(own.local_step_cycles * own.local_steps) for own in fleet(experiment))
 
 

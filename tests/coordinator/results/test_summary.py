@@ -198,6 +198,18 @@ def test_paced_run_with_missed_deadlines():
     assert paced(10, 20).invalid_reason.startswith("20 of 20 deadlines")
 
 
+@pytest.mark.parametrize(
+    ("num_late", "is_valid", "warns"), [(1, True, False), (3, True, True), (4, False, False)]
+)
+def test_late_rounds_with_wall_time(num_late, is_valid, warns):
+    reports = [report(0, round_, deadlines_missed=int(round_ < num_late)) for round_ in range(9)]
+    summary = summary_of(*reports, runtime={"clock": "paced"}, device={"compute": "wall"})
+    late = f"{num_late} of 9 rounds of device 0 took over 10% longer"
+    assert summary.valid == is_valid
+    assert (late in summary.invalid_reason) != is_valid
+    assert any(late in line for line in summary.warnings) == warns
+
+
 def test_deadlines_matter_to_paced_clock_only():
     assert summary_of(report(0, 0, deadlines_missed=2)).valid
     assert not summary_of(report(0, 0, deadlines_missed=2), runtime={"clock": "paced"}).valid

@@ -2,11 +2,12 @@
 
 import pytest
 
-from coordinator.results.summary.validity import MAX_MISSED
+from coordinator.results.summary.pacing import MAX_MISSED
 from node.control.control import SLICE_WALL_S, Leave
 from node.radio import real_time_clock as pace
-from node.radio.real_time_clock import RealTimeClock
-from protocol.errors import EXIT_FAILED
+from node.radio.real_time_clock import RealTimeClock, WallTimeClock
+from protocol.errors import EXIT_FAILED, BadInput
+from protocol.experiment.files.resolve import parse
 from protocol.experiment.sections.runtime import Runtime
 from tests.support.devices import membership_of
 from tests.support.runs import COMPUTE_AIR_S, SUPERFRAME_AIR_S
@@ -126,6 +127,69 @@ def test_missed_deadlines_since_the_last_call(begin):
         wait_until(air_s)
     assert timer.missed() == 3
     assert timer.missed() == 0
+
+
+def wall_time_rounds(monkeypatch, host_exchanges_s, *, steps_s=2.0, exchange_s=1.0, slack_s=0.25):
+    """Return the period of each round, and whether it was late, if the host takes so long for exchanges."""
+    host = Host()
+    monkeypatch.setattr(pace, "monotonic", host.monotonic)
+    timer = WallTimeClock(Runtime(clock="paced", deadline_slack_wall_s=slack_s))
+    air_s = 0.0
+    rounds = []
+    for host_s in host_exchanges_s:
+        began_s = host.now_s
+        host.now_s += steps_s
+        air_s += timer.lap_wall_s()
+        timer.wait_until(air_s, membership_of(host))
+        host.now_s += host_s
+        air_s += exchange_s
+        timer.wait_until(air_s, membership_of(host))
+        rounds.append((host.now_s - began_s, timer.missed()))
+    return rounds
+
+
+def test_a_delay_does_not_change_later_rounds(monkeypatch):
+    rounds = wall_time_rounds(monkeypatch, [9, 0.5, 5, 0.5, 0.5])
+    assert rounds == [(11, 0), (3, 0), (7, 1), (3, 0), (3, 0)]
+
+
+def test_a_small_part_of_a_long_round_is_no_delay(monkeypatch):
+    assert wall_time_rounds(monkeypatch, [2] * 3, steps_s=64) == [(66, 0)] * 3
+
+
+def test_slack_does_not_hide_a_host_that_is_always_late(monkeypatch):
+    rounds = wall_time_rounds(monkeypatch, [1 / 8] * 6, steps_s=0, exchange_s=1 / 64)
+    assert [is_late for _, is_late in rounds] == [0, 0, 0, 1, 1, 1]
+
+
+@pytest.mark.parametrize("clock", [RealTimeClock, WallTimeClock])
+def test_a_loaded_checkpoint_is_not_waited_for(monkeypatch, clock):
+    host = Host()
+    monkeypatch.setattr(pace, "monotonic", host.monotonic)
+    timer = clock(Runtime(clock="paced"))
+    timer.restart(500.0)
+    timer.wait_until(501.0, membership_of(host))
+    assert host.now_s == BEGAN_S + 1
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"runtime": {}}, 'needs runtime.clock = "paced"'),
+        ({"runtime": {"clock": "paced", "time_scale": 0.5}}, "time_scale = 0.5: must be at least 1"),
+        ({"aggregation": {"staleness_rounds": 1}}, "wait for the slowest device"),
+        ({"aggregation": {"round_deadline_air_s": 1}}, "wait for the slowest device"),
+        ({"budget": {"joules": 1}}, "the cost of computing in advance"),
+    ],
+)
+def test_wall_time_is_refused(settings, reason):
+    with pytest.raises(BadInput, match=reason):
+        parse({"device": {"compute": "wall"}, "runtime": {"clock": "paced"}} | settings, source="test")
+
+
+def test_wall_time_allows_gpus_and_threads():
+    runtime = {"clock": "paced", "torch_threads": 4}
+    assert parse({"device": {"compute": "wall"}, "runtime": runtime}, source="test").may_use_gpus
 
 
 @pytest.mark.processes
