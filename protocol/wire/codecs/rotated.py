@@ -19,6 +19,7 @@ import numpy as np
 
 from protocol.arrays import Bytes, Float32s
 from protocol.errors import BadInput
+from protocol.numpy_versions import squared_norms
 from protocol.wire.codecs.differences import STAMP_BYTES, DifferenceLayout, Drawn
 
 BLOCK_VALUES = 256
@@ -127,7 +128,7 @@ class RotatedLayout(DifferenceLayout):
                 given = x[values]
                 np.subtract(given, memory[values][: len(given)], out=d.reshape(-1)[: len(given)])
                 d.reshape(-1)[len(given) :] = 0
-                rms = np.sqrt(np.vecdot(d, d)) / _SIDE
+                rms = np.sqrt(squared_norms(d)) / _SIDE
                 scales[blocks] = _to_bfloat16(rms * np.float32(STEP_OVER_RMS[self.bits] / 32))
                 d *= drawn[: len(d)]
                 _hadamard_(d, spare)  # 16 z
