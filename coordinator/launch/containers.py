@@ -1,17 +1,20 @@
 """The coordinator's side of devices that Docker Compose has started."""
 
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import ClassVar
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.server import Processes
 from coordinator.launch.launcher import ExternalLauncher, ExternalProcesses, Prepared
-from coordinator.launch.scripts.container import ContainerScript
+from coordinator.launch.scripts.container import ContainerScript, await_container
+from coordinator.launch.scripts.gpus import read_choice
 from coordinator.launch.scripts.launcher import places_of, variables_of
 from coordinator.launch.scripts.script_processes import ScriptProcesses
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.network.connections import Keys
 from protocol.host.network.keys import JoinKey, key_file
@@ -53,9 +56,18 @@ class ContainerDevices:
         return self.external.keys()
 
     def prepare(self, experiment: Experiment, interrupt: Interrupt) -> Prepared:
-        """Return what devices will be sent; data and GPUs are found in their containers."""
+        """Return what devices will be sent, and say which GPUs scripts have; raises BadInput."""
         self.interrupt = interrupt
-        return self.external.prepare(experiment, interrupt)
+        prepared = self.external.prepare(experiment, interrupt)
+        if not experiment.has_script or experiment.resources.gpus in ("auto", "none"):
+            return prepared
+        await_container(self.common, 0, interrupt)  # it chooses before it listens
+        gpus = read_choice(self.common)
+        if gpus.error:
+            raise BadInput(gpus.error)
+        for line in gpus.lines:
+            sys.stderr.write(f"hearsay: {line}\n")
+        return replace(prepared, warnings=gpus.warnings)
 
     @contextmanager
     def launch(

@@ -15,6 +15,7 @@ from coordinator.launch.invited import invitations_of
 from coordinator.launch.launcher import refuse_objects
 from coordinator.launch.resources.footprint import MIB, footprint
 from coordinator.launch.scripts import container
+from coordinator.launch.scripts.gpus import gpu_settings
 from coordinator.launch.scripts.launcher import defaults_of_script
 from coordinator.launch.scripts.user_script import UserScript, require_command
 from hearsay.deploy.build_context import BuildContext
@@ -38,7 +39,7 @@ from hearsay.deploy.mounts import (
     is_site,
     shares_memory,
 )
-from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, DEVICES, KEY_FILE
+from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, DEVICES, GPUS, KEY_FILE, rendered_gpus
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.base.site_files import is_per_device
@@ -47,6 +48,7 @@ from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.files.inactive import value_of
 from protocol.experiment.files.overrides import FILE_KEYS
 from protocol.experiment.files.toml_file import files_read, with_files
+from protocol.experiment.sections.resources import ONLY_LISTED_GPUS
 from protocol.experiment.workers import with_worker_size, worker_size
 from protocol.host.notes import note
 from protocol.wire.node_calls import Survey
@@ -221,6 +223,8 @@ def _coordinator(
         HOST_FOLDER: relative_to_file(source.folder, source.base),
         DEVICES: str(experiment.devices),
     }
+    if experiment.has_script or isinstance(experiment.resources.gpus, tuple):
+        environment[GPUS] = rendered_gpus(experiment)
     knock = f"import socket; socket.create_connection(('127.0.0.1', {PORT}), 2)"
     return {
         **({"build": _build(experiment, source, build)} if build else {}),
@@ -244,14 +248,24 @@ def _node(experiment: Experiment, group: Group, source: ComposeInput, caches: Ca
     else:
         limits["memory"] = f"{group.memory_bytes // MIB}M"
         service = _built_in_service(experiment, group, source, environment)
-    gpus: Yaml = {"devices": [{"driver": "nvidia", "count": "all", "capabilities": ["gpu"]}]}
-    resources: Yaml = {"limits": limits, **({"reservations": gpus} if wants_gpus(experiment) else {})}
+    resources: Yaml = {"limits": limits, **_reservations(experiment)}
     return service | {
         "shm_size": SHARED_MEMORY,
         "volumes": device_mounts(experiment, group, source, caches),
         "networks": ["air"],
         "deploy": {"replicas": group.replicas, "resources": resources},
     }
+
+
+def _reservations(experiment: Experiment) -> dict[str, Yaml]:
+    """Return the GPUs of a device's container, among which the device then takes one."""
+    if not wants_gpus(experiment):
+        return {}
+    gpus = experiment.resources.gpus
+    which: dict[str, Yaml] = {"count": "all"}
+    if isinstance(gpus, tuple):
+        which = {"device_ids": [str(gpu) for gpu in sorted(gpus)]}
+    return {"reservations": {"devices": [{"driver": "nvidia", **which, "capabilities": ["gpu"]}]}}
 
 
 def _built_in_service(
@@ -261,6 +275,8 @@ def _built_in_service(
     command = node_command(experiment, group)
     restarts = experiment.runtime.restarts
     environment = environment | {"HEARSAY_RESTARTS": str(restarts)}
+    if isinstance(experiment.resources.gpus, tuple):
+        environment[ONLY_LISTED_GPUS] = "1"
     if group.device is not None and is_site(experiment) and not installed_parts(experiment):
         environment["HEARSAY_OWNER_OF"] = ALIVE
         if device_parts(experiment):
@@ -280,7 +296,8 @@ def _script_service(
     environment: dict[str, str],
 ) -> dict[str, Yaml]:
     """Return how a script starts; the coordinator restarts it, as under `hearsay launch`."""
-    host = ["python", "-P", "-m", container.__name__, str(Path(ALIVE).parent), str(group.device)]
+    gpus = ["--gpus", gpu_settings(experiment)] if wants_gpus(experiment) else []
+    host = ["python", "-P", "-m", container.__name__, *gpus, str(Path(ALIVE).parent), str(group.device)]
     return {
         "command": _words(["--after", ALIVE, *host, *_script_command(script, source)]),
         "working_dir": escaped(in_container(script.folder.resolve(), source)),

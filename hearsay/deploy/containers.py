@@ -96,10 +96,9 @@ def refuse_in_containers(experiment: Experiment) -> None:
     """Raise BadInput for an experiment that these images cannot run."""
     if experiment.transport.kind == "memory":
         raise BadInput("transport.kind = memory: runs all devices in one process; containers need zmq")
-    if experiment.transport.kind == "nccl" or isinstance(experiment.resources.gpus, tuple):
+    if experiment.transport.kind == "nccl":
         raise BadInput(
-            "transport.kind = nccl, resources.gpus = [...]: these containers cannot choose their GPU; "
-            "see docker/compose.gpu.yaml, or set transport.kind=zmq and resources.gpus=all or none"
+            "transport.kind = nccl: these containers exchange through host memory; use zmq or gloo"
         )
     if experiment.radio.packet_errors == "sionna":
         raise BadInput(

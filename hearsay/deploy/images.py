@@ -14,7 +14,7 @@ _IMPORTS_PRETRAINED = re.compile(rb"^\s*(import|from) (transformers|peft)\b", re
 
 def wants_gpus(experiment: Experiment) -> bool:
     """Say whether the containers of devices must get a GPU; with `auto`, they get none."""
-    return experiment.resources.gpus == "all"
+    return experiment.resources.gpus not in ("auto", "none")
 
 
 def node_image(experiment: Experiment) -> str:
@@ -48,7 +48,10 @@ def _special_builds(experiment: Experiment) -> Iterator[str]:
     if experiment.data.pretrained_encoder:
         node["data.encoder = pretrained"] = "EXTRAS=pretrained"
     if wants_gpus(experiment):
-        node["resources.gpus = all"] = "TORCH_INDEX=URL_OF_CUDA_WHEELS"
+        gpus = experiment.resources.gpus
+        node[f"resources.gpus = {gpus if isinstance(gpus, str) else list(gpus)}"] = (
+            "TORCH_INDEX=URL_OF_CUDA_WHEELS"
+        )
     if node:
         yield _build(" and ".join(node), "node", node_image(experiment), list(node.values()))
     if sinks := _sinks(experiment):

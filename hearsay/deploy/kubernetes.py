@@ -74,6 +74,8 @@ def render_kubernetes(experiment: Experiment, survey: Survey, cluster: Cluster, 
     refuse_in_containers(experiment)
     require_zmq(experiment, "Kubernetes")
     require_own_files(experiment)
+    if isinstance(gpus := experiment.resources.gpus, tuple):
+        raise BadInput(f"resources.gpus = {list(gpus)}: Kubernetes chooses the GPUs; use all or none")
     if experiment.data.is_downloaded and not cluster.data_claim:
         raise BadInput(
             f"data.kind = {experiment.data.kind}: pods do not download it; put it on a volume, and name its "

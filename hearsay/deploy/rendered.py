@@ -5,7 +5,9 @@ import os
 from hashlib import sha256
 from pathlib import Path
 
+from coordinator.launch.scripts.gpus import gpu_settings
 from hearsay.deploy.containers import PORT
+from hearsay.deploy.images import wants_gpus
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 
@@ -16,6 +18,8 @@ ALIVE = "/alive/coordinator"
 
 DEVICES = "HEARSAY_RENDERED_DEVICES"
 """The number of devices for which the file has containers; missing if the replicas are counted."""
+GPUS = "HEARSAY_RENDERED_GPUS"
+"""The `rendered_gpus` of the file; missing if its containers follow the experiment in that."""
 INSTALLED_FROM = Path("/opt/hearsay/installed-from.json")
 """In the image of a project: the hashes of the mounted files from which its packages were installed."""
 
@@ -25,6 +29,11 @@ _RENDER_AGAIN = "repeat hearsay render compose, with --force"
 def fingerprint(file: Path) -> str:
     """Return a short hash of a file."""
     return sha256(file.read_bytes()).hexdigest()[:12]
+
+
+def rendered_gpus(experiment: Experiment) -> str:
+    """Return the settings from which a Compose file has its GPUs; empty without any."""
+    return gpu_settings(experiment) if wants_gpus(experiment) else ""
 
 
 def require_current_file(experiment: Experiment) -> None:
@@ -38,6 +47,10 @@ def require_current_file(experiment: Experiment) -> None:
     if rendered not in (None, str(experiment.devices)):
         raise BadInput(
             f"devices = {experiment.devices}: the Compose file has containers for {rendered}; {_RENDER_AGAIN}"
+        )
+    if os.environ.get(GPUS) not in (None, rendered_gpus(experiment)):
+        raise BadInput(
+            f"resources.gpus, resources.devices_per_gpu: the Compose file has others; {_RENDER_AGAIN}"
         )
     hashes = json.loads(INSTALLED_FROM.read_bytes()) if INSTALLED_FROM.is_file() else {}
     for name, installed in hashes.items():

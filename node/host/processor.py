@@ -15,7 +15,7 @@ from node.host import gpu_trial
 from node.host.process_info import TorchrunEnv
 from node.host.turns import current_turn
 from protocol.errors import BadInput
-from protocol.experiment.sections.resources import FASTER_PRECISIONS
+from protocol.experiment.sections.resources import FASTER_PRECISIONS, ONLY_LISTED_GPUS
 from protocol.experiment.workers import worker_size
 from protocol.host.notes import say, warn
 from protocol.wire.messages.from_coordinator import Welcome
@@ -76,6 +76,8 @@ def choose_gpu(welcome: Welcome, among: TorchrunEnv | None, num_seen: int) -> in
     nccl, wanted = experiment.transport.kind == "nccl", experiment.resources.gpus
     if isinstance(welcome.gpu, int):
         candidates = [welcome.gpu]
+    elif ONLY_LISTED_GPUS in os.environ and isinstance(wanted, tuple) and len(wanted) == num_seen:
+        candidates = [sorted(wanted).index(gpu) for gpu in wanted]
     else:
         candidates = list(wanted) if isinstance(wanted, tuple) else list(range(num_seen))
     for gpu in candidates:

@@ -3,7 +3,7 @@
 The device's container runs `python -m coordinator.launch.scripts.container FOLDER DEVICE COMMAND...`, and
 listens at a Unix socket in FOLDER, a common volume. Each connection starts COMMAND once. The coordinator
 sends a line of JSON with variables and the log file, and then one byte for each signal. The answer is the
-exit code.
+exit code. With `--gpus SETTINGS` before FOLDER, the script sees only one of the container's GPUs.
 """
 # See docs/decisions/0026-as-many-as-the-name-has-addresses.md
 
@@ -46,12 +46,7 @@ class ContainerScript:
         cls, folder: Path, device: int, environment: Mapping[str, str], log: Path, interrupt: Interrupt
     ) -> "ContainerScript":
         """Start the script of a device, with these variables added; raises OSError or Interrupted."""
-        address = _address(folder, device)
-        deadline_s = monotonic() + LISTEN_WALL_S
-        while not address.exists() and monotonic() < deadline_s:
-            if interrupt.count:
-                raise Interrupted
-            sleep(LOOK_WALL_S)
+        address = await_container(folder, device, interrupt)
         connection = socket.socket(socket.AF_UNIX)
         try:
             connection.connect(str(address))
@@ -83,6 +78,8 @@ class ScriptHost:
     """Runs the script in a device's container whenever the coordinator asks for it."""
 
     words: Sequence[str]
+    variables: Mapping[str, str] = field(default_factory=dict)
+    """Environment variables that this container has chosen for the script."""
     is_stopped: bool = False
     """Whether the container was asked to stop."""
     _script: LocalScript | None = None
@@ -119,8 +116,9 @@ class ScriptHost:
             request = json.loads(unbuffered.readline())
         log = Path(request["log"])
         echo = self._echoes.setdefault(log, Echo(log, lambda _: False))
+        environment = {**os.environ, **self.variables, **request["environment"]}
         try:
-            script = LocalScript.start(self.words, Path.cwd(), os.environ | request["environment"], log)
+            script = LocalScript.start(self.words, Path.cwd(), environment, log)
         except OSError as error:
             with suppress(OSError), log.open("a", encoding="utf-8") as output:
                 output.write(f"{self.words[0]}: cannot be started in the container ({error.strerror})\n")
@@ -139,14 +137,30 @@ class ScriptHost:
         return code
 
 
+def await_container(folder: Path, device: int, interrupt: Interrupt) -> Path:
+    """Return the address of a device's container, once it listens or is overdue; raises Interrupted."""
+    address = _address(folder, device)
+    deadline_s = monotonic() + LISTEN_WALL_S
+    while not address.exists() and monotonic() < deadline_s:
+        if interrupt.count:
+            raise Interrupted
+        sleep(LOOK_WALL_S)
+    return address
+
+
 def _address(folder: Path, device: int) -> Path:
     return folder / f"device-{device}.socket"
 
 
 def main() -> None:
     """Serve the script of one device, and exit with its code."""
-    folder, device, *words = sys.argv[1:]
+    has_gpus = sys.argv[1] == "--gpus"
+    folder, device, *words = sys.argv[3 if has_gpus else 1 :]
     host = ScriptHost(words)
+    if has_gpus:
+        from coordinator.launch.scripts.gpus import choose_in_container  # it loads all settings
+
+        host.variables = choose_in_container(sys.argv[2], Path(folder)).variables_of(int(device))
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, host.stop)
     sys.exit(host.serve(Path(folder), int(device)))

@@ -6,7 +6,6 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import ClassVar, TextIO
 
@@ -14,9 +13,9 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.control.server import new_keys
 from coordinator.launch.describe import packet_error_tables
 from coordinator.launch.launcher import SEEN, Launcher, Prepared
-from coordinator.launch.resources.gpus import VISIBLE, Seen, query_gpus
+from coordinator.launch.resources.gpus import Seen, query_gpus
 from coordinator.launch.resources.host_share import WHOLE_HOST, HostShare
-from coordinator.launch.resources.placement import candidates, place_in_share, share_out, without_gpus
+from coordinator.launch.scripts.gpus import ScriptGpus, choose_gpus
 from coordinator.launch.scripts.process import LocalScript
 from coordinator.launch.scripts.script_processes import ScriptProcesses
 from coordinator.launch.scripts.user_environment import restored
@@ -52,8 +51,7 @@ class ScriptLauncher:
     share: HostShare = WHOLE_HOST
     _failures: list[str] = field(default_factory=list)
     """How scripts have failed after their runs."""
-    _gpus: tuple[str, ...] = ()
-    """Value of CUDA_VISIBLE_DEVICES for each device; empty if the variable stays as it is."""
+    _gpus: ScriptGpus = field(default_factory=ScriptGpus)
     _interrupt: Interrupt = field(default_factory=Interrupt)
     bind: ClassVar = "tcp://127.0.0.1:*"
     relay: ClassVar = ""
@@ -62,7 +60,7 @@ class ScriptLauncher:
     @property
     def gives_gpus(self) -> bool:
         """Whether the copies of the last run were each given a GPU."""
-        return any(self._gpus)
+        return any(self._gpus.visible)
 
     def keys(self) -> tuple[Keys | None, JoinKey | None]:
         """Return new keys."""
@@ -72,18 +70,11 @@ class ScriptLauncher:
         """Simulate packet-error tables, and choose the GPU that each copy sees."""
         self._interrupt = interrupt
         seen = query_gpus(os.environ, interrupt) if experiment.may_use_gpus else Seen()
-        chosen = candidates(experiment, seen)
-        if chosen:
-            placement = place_in_share(self.share, chosen, partial(share_out, experiment))
-        else:
-            placement = without_gpus(experiment, seen)
-        for line in placement.lines:
+        self._gpus = choose_gpus(experiment, seen, self.share)
+        for line in self._gpus.lines:
             sys.stderr.write(f"hearsay: {line}\n")
-        uuids: dict[int | None, str] = {gpu.index: gpu.uuid for gpu in chosen}
-        is_decided = chosen or not experiment.may_use_gpus  # else there may be GPUs that nvidia-smi lacks
-        self._gpus = tuple(uuids.get(index, "") for index in placement.gpus) if is_decided else ()
         return Prepared(
-            packet_error_tables(experiment), (SEEN,) * experiment.devices, warnings=placement.warnings
+            packet_error_tables(experiment), (SEEN,) * experiment.devices, warnings=self._gpus.warnings
         )
 
     @contextmanager
@@ -100,7 +91,7 @@ class ScriptLauncher:
             node = ["--coordinator", url, *(("--key", str(file)) if file else ("--insecure",))]
 
             def spawn(device: int, log: Path) -> LocalScript:
-                gpu = {VISIBLE: self._gpus[device]} if self._gpus else {}
+                gpu = self._gpus.variables_of(device)
                 own = variables_of(experiment, device, node) | places_of(device, logs.parent)
                 environment = defaults_of_script(experiment) | users | own | gpu
                 return LocalScript.start(self.script.words, self.script.folder, environment, log)

@@ -17,6 +17,10 @@ def _list_or_word(value: object) -> str:
     return "list" if isinstance(value, list | tuple) else "word"
 
 
+ONLY_LISTED_GPUS = "HEARSAY_ONLY_LISTED_GPUS"
+"""This variable marks a container that has got the GPUs of a list in `resources.gpus`, counted from 0."""
+
+
 class Resources(Section):
     """Placement of devices in processes, and of their models on GPUs."""
 

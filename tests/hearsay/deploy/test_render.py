@@ -233,9 +233,8 @@ def test_health_check(tmp_path):
 def test_unsupported_experiments(tmp_path):
     with pytest.raises(BadInput, match=r"^transport\.kind = memory"):
         render(tmp_path, {"devices": 4, "transport": {"kind": "memory"}})
-    for asks_gpus in ({"transport": {"kind": "nccl"}}, {"resources": {"gpus": [0]}}):
-        with pytest.raises(BadInput, match=r"cannot choose their GPU; see docker/"):
-            render(tmp_path, {"devices": 4, **asks_gpus})
+    with pytest.raises(BadInput, match=r"nccl: these containers .*; use zmq or gloo"):
+        render(tmp_path, {"devices": 4, "transport": {"kind": "nccl"}})
     with pytest.raises(
         BadInput, match=r"^radio\.packet_errors = sionna: the coordinator's image has no torch"
     ):
