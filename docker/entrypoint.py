@@ -15,8 +15,11 @@ still end their run. Their command begins with `--after FILE`, and runs once the
 Docker restarts a container after any exit code but 0, also after a refusal. With HEARSAY_RESTARTS, the limit
 of that policy, only a command that was killed runs again. After one that ended by itself, the restarts just
 repeat its exit code.
+
+Of several containers with the same file in HEARSAY_PLACE, only the one that locks it runs its command.
 """
 
+import fcntl
 import os
 import signal
 import sys
@@ -65,6 +68,22 @@ def has_ended(pipe: Path) -> bool:
             return opened.read(1) == b""  # None while there is a writer
     except FileNotFoundError:
         return False
+
+
+def take_place(file: Path) -> None:
+    """Lock a file for as long as the command runs; if another container has it, idle until the run ends."""
+    descriptor = os.open(file, os.O_RDONLY | os.O_CREAT, 0o644)
+    os.set_inheritable(descriptor, True)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        sys.stderr.write(
+            f"hearsay: this container is idle, since another one is {file.stem.replace('-', ' ')}; for more "
+            "devices, raise the setting devices, and repeat hearsay render compose with --force\n"
+        )
+        while not has_ended(PIPE):  # with --abort-on-container-exit, an exit would end the run
+            sleep(0.2)
+        sys.exit(0)
 
 
 def hand_over_runs() -> None:
@@ -145,6 +164,8 @@ if awaited := os.environ.get("HEARSAY_ENDS_WITH"):
     await_file(awaited)
     os.dup2(os.open(awaited, os.O_RDONLY | os.O_NONBLOCK), 0)
     os.set_blocking(0, True)
+if (place := os.environ.get("HEARSAY_PLACE")) and not pending_codes():
+    take_place(Path(place))
 if limit := os.environ.get("HEARSAY_RESTARTS"):
     repeat_exit()
     sys.exit(supervise(command, int(limit)))

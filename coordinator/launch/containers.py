@@ -75,6 +75,8 @@ class ContainerDevices:
     ) -> Iterator[Processes]:
         """Write the key, for which the containers wait; start the scripts, and wait for their end."""
         self.on_folder(logs.parent)
+        for device in range(experiment.devices):  # built-in devices cannot write to that folder
+            place_file(self.common, device).touch()
         with key_file(key, self.external.key_file) if key else nullcontext() as file:
             if not experiment.has_script:
                 (self.common / LISTENING).touch()
@@ -90,3 +92,8 @@ class ContainerDevices:
             with processes.started(experiment.devices, self.interrupt):
                 yield processes
             self.late_failures += processes.failures
+
+
+def place_file(common: Path, device: int) -> Path:
+    """Return the file that the container of a device locks, so that no second one runs that device."""
+    return common / f"device-{device}.lock"

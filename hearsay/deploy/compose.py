@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from coordinator.launch.containers import LISTENING
+from coordinator.launch.containers import LISTENING, place_file
 from coordinator.launch.invited import invitations_of
 from coordinator.launch.launcher import refuse_objects
 from coordinator.launch.resources.footprint import MIB, footprint
@@ -39,6 +39,7 @@ from hearsay.deploy.mounts import (
     is_site,
     shares_memory,
 )
+from hearsay.deploy.project_name import project_name
 from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, DEVICES, GPUS, KEY_FILE, rendered_gpus
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
@@ -116,10 +117,9 @@ def render_compose(
         **{name: _container(build, node_image(experiment)) | node for name, node in nodes.items()},
         **({"page": _container(build, COORDINATOR) | _PAGE} if has_page else {}),
     }
-    name = experiment.name.lower().replace(".", "-")
     volumes = ["key", "alive", *(["payloads"] if shares_memory(experiment) else [])]
     document: dict[str, Yaml] = {
-        "name": f"hearsay-{name}",
+        "name": project_name(experiment, source),
         "services": services,
         "networks": {"air": {"internal": True}},
         "volumes": {volume: {"driver_opts": _IN_MEMORY} for volume in volumes},
@@ -243,6 +243,8 @@ def _node(experiment: Experiment, group: Group, source: ComposeInput, caches: Ca
     environment = {"HEARSAY_DATA": DATA, **caches.environment}
     if shares_memory(experiment):
         environment["HEARSAY_SHARED_MEMORY"] = PAYLOADS
+    if group.device is not None:
+        environment["HEARSAY_PLACE"] = str(place_file(Path(ALIVE).parent, group.device))
     if source.script:  # whose need of memory is unknown
         service = _script_service(experiment, group, source, source.script, environment)
     else:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from protocol.host.storage.files import holding_lock
+
 ENTRYPOINT = Path(__file__).parents[3] / "docker" / "entrypoint.py"
 
 pytestmark = pytest.mark.optional
@@ -22,10 +24,10 @@ def start(tmp_path):
 
     variables["HEARSAY_PIPE"] = str(tmp_path / "pipe")
 
-    def start(script, *options):
+    def start(script, *options, **more):
         command = [sys.executable, "-S", ENTRYPOINT, *options, "sh", "-c", script]
-        ended = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
-        return ended.returncode, ended.stdout
+        ended = subprocess.run(command, env=os.environ | variables | more, capture_output=True, text=True)
+        return ended.returncode, ended.stdout + ended.stderr
 
     return start
 
@@ -59,3 +61,13 @@ def test_device_runs_only_if_its_coordinator_has_written_the_key(start, tmp_path
     assert start("exit 2", "--after", key) == (2, "")
     key.unlink()
     assert start("echo ran", "--after", key) == (2, "")
+
+
+def test_surplus_container_says_why_it_is_idle(start, tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    place = tmp_path / "device-3.lock"
+    assert start("echo ran", HEARSAY_PLACE=str(place)) == (0, "ran\n")
+    with holding_lock(place):
+        code, output = start("echo ran", HEARSAY_PLACE=str(place))
+    assert code == 0
+    assert output.startswith("hearsay: this container is idle, since another one is device 3; for more")

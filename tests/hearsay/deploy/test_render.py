@@ -135,6 +135,7 @@ def test_compose_file(tmp_path):
         "environment": {
             "HEARSAY_DATA": "/data",
             "HEARSAY_SHARED_MEMORY": "/payloads",
+            "HEARSAY_PLACE": "/alive/device-2.lock",
             "HEARSAY_RESTARTS": "3",
         },
         "restart": "on-failure:3",
@@ -143,6 +144,19 @@ def test_compose_file(tmp_path):
         "networks": ["air"],
     }
     assert "*id" not in text  # every service is written in full
+
+
+def test_project_name_depends_on_the_folder_unless_a_file_has_one(tmp_path):
+    def name_in(folder):
+        (tmp_path / folder).mkdir(exist_ok=True)
+        return yaml.safe_load(render(tmp_path / folder, ALIKE))["name"]
+
+    speech = name_in("speech")
+    assert speech == name_in("speech") != name_in("vision")
+    (tmp_path / "speech/compose.yaml").write_text("name: hearsay-experiment\nservices: {}\n")
+    assert name_in("speech") == "hearsay-experiment"
+    (tmp_path / "speech/compose.yaml").write_text("name: [")
+    assert name_in("speech") == speech
 
 
 def test_devices_see_tables_beside_the_experiment(tmp_path):
@@ -185,7 +199,7 @@ def test_docker_compose_with_odd_names(tmp_path):
         ),
         tmp_path,
     )
-    assert read_back["name"] == "hearsay-odd-name_1"
+    assert read_back["name"].startswith("hearsay-odd-name_1-")
     services = read_back["services"]
     assert list(services) == ["coordinator", "node-0", "node-1", "node-2", "node-3", "page"]
     coordinator = services["coordinator"]
