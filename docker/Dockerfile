@@ -1,10 +1,12 @@
-# Three images from one file: `--target coordinator`, which has no torch; `--target node`; and `--target project`,
-# which adds the packages of project/requirements.txt for `hearsay render compose`.
+# Four images from one file: `--target coordinator`, which has no torch, and `--target node`. For `hearsay render
+# compose`, `--target project` adds the packages of project/requirements.txt, and `--target on-base` does so on BASE_IMAGE.
 #
 # Hearsay is the last layer of each, so a change of its source reinstalls no package.
 #
 # Local wheels, such as torch's, can be passed as a named build context. The build then needs no torch index:
 # docker build --build-context wheels=DIR ...
+ARG BASE_IMAGE=scratch
+
 FROM scratch AS wheels
 
 FROM python:3.11-slim AS base
@@ -91,6 +93,34 @@ RUN --mount=type=bind,from=wheels,target=/wheels \
     --mount=type=bind,source=docker/install-project.sh,target=/install-project.sh \
     sh /install-project.sh
 COPY --from=hearsay /layer /
+USER 10001
+
+# hadolint ignore=DL3006
+FROM $BASE_IMAGE AS on-base
+USER 0
+ARG BASE_IMAGE
+ARG PIP_INDEX_URL
+ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
+ARG EXTRAS=""
+ENV PYTHONSAFEPATH=1 PYTHONUTF8=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+WORKDIR /
+RUN python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
+    || { echo "hearsay: $BASE_IMAGE has $(python3 -V 2>/dev/null || echo no python3); use a base image with Python 3.11 or newer"; exit 1; }
+RUN --mount=type=bind,from=wheels,target=/wheels \
+    --mount=type=bind,source=pyproject.toml,target=/lists/pyproject.toml \
+    --mount=type=bind,source=docker/on_base.py,target=/lists/on_base.py \
+    --mount=type=bind,source=project,target=/project,rw \
+    python3 /lists/on_base.py "$EXTRAS"
+RUN --mount=type=bind,from=wheels,target=/wheels \
+    --mount=type=bind,target=/src,rw \
+    PIP_CONSTRAINT="" /opt/hearsay/bin/python -m pip install --find-links /wheels --no-deps /src \
+    && install -D -m 644 /src/docker/entrypoint.py /usr/local/bin/entrypoint.py \
+    && install -d -o 10001 /runs
+# USER: older versions of torch look up the user's name, and the owner of the runs folder has none in the image.
+ENV PATH=/opt/hearsay/bin:$PATH HOME=/tmp USER=hearsay MPLCONFIGDIR=/tmp/matplotlib TORCH_DISABLE_NATIVE_JIT=1
+VOLUME /runs
+ENTRYPOINT ["python3", "/usr/local/bin/entrypoint.py"]
 USER 10001
 
 FROM runtime-node AS node

@@ -1,5 +1,6 @@
 """What `hearsay run` adds in the coordinator's container, so that a Compose run ends like a local one."""
 
+import json
 import os
 import sys
 from collections.abc import Iterator
@@ -15,8 +16,9 @@ from coordinator.results.folder.run_folder import LOGS, SUMMARY, has_run, is_unf
 from coordinator.results.log.event_log import is_written
 from coordinator.results.summary.summary import Summary
 from hearsay.cli.html_report import write_html_report
-from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS, HostPaths, TranslatedStream
+from hearsay.deploy.host_paths import HOST_FOLDER, HOST_MOUNTS, HOST_RUNS, HostPaths, TranslatedStream
 from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, require_current_file
+from hearsay.deploy.system_libraries import advice_on_library
 from protocol.errors import BadInput, HearsayError
 from protocol.experiment.experiment import Experiment
 from protocol.host.storage.run_files import EXPERIMENT
@@ -35,14 +37,18 @@ class ComposeRun:
     @contextmanager
     def open(cls, *, draws: bool, as_json: bool) -> "Iterator[ComposeRun]":
         """Show the host's paths in the context, and end it with the results."""
-        paths = HostPaths(os.environ[HOST_RUNS], os.environ[HOST_FOLDER])
+        mounts = json.loads(os.environ.get(HOST_MOUNTS, "{}"))
+        paths = HostPaths(os.environ[HOST_RUNS], os.environ[HOST_FOLDER], mounts)
+        stderr = TranslatedStream(sys.stderr, paths)
         stdout = sys.stdout if as_json else cast(TextIO, TranslatedStream(sys.stdout, paths))
-        with redirect_stdout(stdout), redirect_stderr(cast(TextIO, TranslatedStream(sys.stderr, paths))):
+        with redirect_stdout(stdout), redirect_stderr(cast(TextIO, stderr)):
             run = cls(paths)
             try:
                 yield run
             finally:
                 run._end(draws=draws)
+                if sys.exception() and (advice := advice_on_library(stderr.recent)):
+                    sys.stderr.write(f"hearsay: {advice}\n")
 
     def launcher(
         self, external: ExternalLauncher, experiment: Experiment, resumed: Path | None
@@ -94,7 +100,7 @@ class ComposeRun:
             if folder and has_run(folder) and is_unfinished(folder) and not self._has_script:
                 sys.stderr.write(f"hearsay: {_how_to_resume(folder)}\n")
         elif self._devices:
-            sys.stderr.writelines(map(self._paths.in_text, self._devices.errors))
+            sys.stderr.write("".join(self._devices.errors))
 
 
 def _how_to_resume(folder: Path) -> str:

@@ -16,6 +16,7 @@ from hearsay.deploy.compose_input import ComposeInput, in_container
 from hearsay.deploy.images import node_image, script_extras, setting_extras
 from hearsay.deploy.rendered import INSTALLED_FROM, fingerprint
 from hearsay.deploy.requirements import REQUIREMENTS, Requirements
+from hearsay.deploy.system_libraries import warn_of_libraries
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import custom_components
@@ -48,6 +49,7 @@ class BuildContext:
     files: Mapping[str, bytes]
     extras: tuple[str, ...]
     requirements: Path | None
+    base_image: str = ""
 
     @classmethod
     def of(cls, experiment: Experiment, source: ComposeInput) -> "BuildContext":
@@ -55,30 +57,37 @@ class BuildContext:
         files = dict(_hearsay_files())
         extras = setting_extras(experiment)
         file = _find_requirements(experiment, source)
+        requirements = Requirements(source.folder / REQUIREMENTS, "")
         if file:
-            requirements = Requirements.read(file, torch_version())
-            files.update(_project_files(requirements, source))
+            requirements = Requirements.read(file, "" if source.base_image else torch_version())
             note(f"note: the image gets the packages of {file}")
             extras |= requirements.extras
         elif source.script:
             extras |= script_extras(source.script)
+        if file or source.base_image:
+            files.update(_project_files(requirements, source))
+        if not source.base_image:
+            warn_of_libraries(requirements.lines)
         known = tomllib.loads(_build_file("pyproject.toml"))["project"]["optional-dependencies"]
         usable = known.keys() - {"dev"}  # which needs Hearsay itself
         folder = source.base / FOLDER / (source.out.stem if source.out else "compose")
-        return cls(folder, node_image(experiment), files, tuple(sorted(extras & usable - _IN_IMAGE)), file)
+        added = tuple(sorted(extras & usable - _IN_IMAGE))
+        return cls(folder, node_image(experiment), files, added, file, source.base_image)
 
     @property
     def target(self) -> str:
         """The stage of the Dockerfile."""
+        if self.base_image:
+            return "on-base"
         return "project" if self.requirements else "node"
 
     @property
     def image(self) -> str:
         """The image with a tag that follows from its contents, so that Compose builds a changed one."""
-        digest = sha256(repr(self.extras).encode())
+        digest = sha256(repr((self.extras, self.base_image)).encode())
         for name, content in sorted(self.files.items()):
             digest.update(repr((name, len(content))).encode() + content)
-        return f"{self.name}:{'project-' if self.requirements else ''}{digest.hexdigest()[:12]}"
+        return f"{self.name}:{'' if self.target == 'node' else 'project-'}{digest.hexdigest()[:12]}"
 
     def write(self) -> None:
         """Replace the folder of the context; raises BadInput."""
@@ -138,10 +147,12 @@ def _hearsay_files() -> Iterator[tuple[str, bytes]]:
 
 
 def _project_files(requirements: Requirements, source: ComposeInput) -> Iterator[tuple[str, bytes]]:
-    """Yield the files that docker/install-project.sh reads; raises BadInput."""
+    """Yield the files that docker/install-project.sh and docker/on_base.py read; raises BadInput."""
     lines = ["--constraint constraints.txt", *requirements.lines]
     yield "project/requirements.txt", "\n".join([*lines, ""]).encode()
     yield "project/constraints.txt", "\n".join([*requirements.constraints, ""]).encode()
+    if source.base_image:
+        yield "project/torch.txt", "\n".join([*requirements.torch_lines, ""]).encode()
     mounted = sorted(file for file in requirements.sources if file.is_relative_to(source.folder))
     try:
         yield from ((f"project/{name}", file.read_bytes()) for name, file in requirements.copies.items())

@@ -1,17 +1,20 @@
 """The host's caches of data sets and pretrained models, which containers mount since they cannot download."""
 
 import os
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from hearsay.deploy.compose_input import escaped
 from hearsay.deploy.containers import Yaml
+from hearsay.deploy.user_mounts import Mount
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import note
 from protocol.host.storage.user_folders import expand_home, user_folder
 from protocol.wire.node_calls import Survey
 
 DATA = "/data"
+_MOVED_DATA = "/caches/data"
 _HUGGING_FACE = "/caches/huggingface"
 
 
@@ -25,6 +28,15 @@ class Caches:
     environment: dict[str, str] = field(default_factory=dict)
     overrides: tuple[str, ...] = ()
     """Settings with which devices find their files."""
+
+    def beside(self, mounts: Sequence[Mount]) -> "Caches":
+        """Return the caches with the image sets at another path, if a mount of the user needs theirs."""
+        if not any(mount.target.is_relative_to(DATA) for mount in mounts):
+            return self
+        data: Yaml = f"./data:{_MOVED_DATA}:ro"
+        if isinstance(self.data, Mapping):
+            data = {**self.data, "target": _MOVED_DATA}
+        return replace(self, data=data, environment=self.environment | {"HEARSAY_DATA": _MOVED_DATA})
 
 
 def find_caches(experiment: Experiment, survey: Survey | None) -> Caches:

@@ -29,7 +29,7 @@ from hearsay.deploy.containers import (
     refuse_in_containers,
     to_yaml,
 )
-from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS
+from hearsay.deploy.host_paths import HOST_FOLDER, HOST_MOUNTS, HOST_RUNS
 from hearsay.deploy.images import COORDINATOR, announce_builds, node_image, wants_gpus
 from hearsay.deploy.mounts import (
     PAYLOADS,
@@ -39,8 +39,10 @@ from hearsay.deploy.mounts import (
     is_site,
     shares_memory,
 )
+from hearsay.deploy.outside_paths import with_outside_paths
 from hearsay.deploy.project_name import project_name
 from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, DEVICES, GPUS, KEY_FILE, rendered_gpus
+from hearsay.deploy.user_mounts import PROJECT, refuse_site_data
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.base.site_files import is_per_device
@@ -105,7 +107,9 @@ def render_compose(
     experiment = with_worker_size(experiment, worker_size(experiment))
     _refuse(experiment, source)
     _warn(experiment)
-    caches = find_caches(experiment, survey)
+    words = _script_command(source.script, source) if source.script else ()
+    source = with_outside_paths(experiment, source, words)
+    caches = find_caches(experiment, survey).beside(source.mounts)
     needs_bytes = footprint(experiment, survey).container_bytes if survey else (0,) * experiment.devices
     groups = device_groups(experiment, needs_bytes, cores=cores)
     coordinator = _coordinator(experiment, source, caches, build)
@@ -153,18 +157,18 @@ def _container(build: BuildContext | None, prebuilt: str) -> dict[str, Yaml]:
 def _build(experiment: Experiment, source: ComposeInput, build: BuildContext) -> Yaml:
     """Return the build section; an empty TORCH_INDEX selects the default build of torch, which has CUDA."""
     torch_index = "TORCH_INDEX=${TORCH_INDEX:-}" if wants_gpus(experiment) else "TORCH_INDEX"
+    base_image = [f"BASE_IMAGE={source.base_image}"] if source.base_image else []
     return {
         "context": relative_to_file(build.folder, source.base),
         "dockerfile": "docker/Dockerfile",
         "target": build.target,
-        "args": [torch_index, "PIP_INDEX_URL", f"EXTRAS={','.join(build.extras)}"],
+        "args": [torch_index, "PIP_INDEX_URL", f"EXTRAS={','.join(build.extras)}", *base_image],
     }
 
 
 def coordinator_command(experiment: Experiment, source: ComposeInput, caches: Caches) -> list[str]:
     """Return the command that starts the coordinator in its container."""
-    folder = source.folder
-    files = {key: f"/experiments/{file.relative_to(folder)}" for key, file in _files(experiment).items()}
+    files = {key: in_container(file, source) for key, file in _files(experiment).items()}
     mounted = with_files(experiment, files)
     settings = [*(_override_in_container(one, mounted) for one in source.overrides), *caches.overrides]
     overrides = [part for setting in settings for part in ("--set", setting)]
@@ -223,6 +227,9 @@ def _coordinator(
         HOST_FOLDER: relative_to_file(source.folder, source.base),
         DEVICES: str(experiment.devices),
     }
+    outside = [one for one in source.mounts if not one.target.is_relative_to(PROJECT)]
+    if moved := {str(one.target): str(one.source) for one in outside if one.target != one.source}:
+        environment[HOST_MOUNTS] = escaped(json.dumps(moved))
     if experiment.has_script or isinstance(experiment.resources.gpus, tuple):
         environment[GPUS] = rendered_gpus(experiment)
     knock = f"import socket; socket.create_connection(('127.0.0.1', {PORT}), 2)"
@@ -340,9 +347,9 @@ def _refuse(experiment: Experiment, source: ComposeInput) -> None:
     folder = source.folder
     if source.script and not source.script.folder.resolve().is_relative_to(folder):
         raise BadInput(f"{source.script.folder}: containers see only {folder}; render the file from there")
-    for key, file in _files(experiment).items():
-        if not file.is_relative_to(folder):
-            raise BadInput(f"{key} = {file}: containers see only {folder}; put it there")
+    if experiment.folder and not Path(experiment.folder).is_relative_to(folder):
+        raise BadInput(f"folder = {experiment.folder}: containers see only {folder}; put it there")
+    refuse_site_data(experiment, source.mounts, source.base / "runs")
 
 
 def _words(command: Sequence[str]) -> list[Yaml]:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coordinator.launch.scripts.user_script import UserScript
+from hearsay.deploy.user_mounts import PROJECT, Mount
 from protocol.errors import BadInput
 
 
@@ -18,6 +19,10 @@ class ComposeInput:
     """None: stdout."""
     script: UserScript | None = None
     """The command of each device; None for built-in ones."""
+    mounts: tuple[Mount, ...] = ()
+    """What containers see besides the experiment's folder."""
+    base_image: str = ""
+    """The user's image, to which the build adds Hearsay; empty for the default."""
 
     @property
     def folder(self) -> Path:
@@ -31,8 +36,8 @@ class ComposeInput:
 
 
 def in_container(path: Path, source: ComposeInput) -> str:
-    """Return the name that containers have for a path in the experiment's folder."""
-    return str("/experiments" / path.relative_to(source.folder))
+    """Return the name that containers have for a path; outside the experiment's folder, it is the same."""
+    return str(PROJECT / path.relative_to(source.folder) if path.is_relative_to(source.folder) else path)
 
 
 def relative_to_file(path: Path, base: Path) -> str:

@@ -3,8 +3,8 @@
 import os
 import re
 import tomllib
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import TextIO
 
@@ -17,8 +17,11 @@ from protocol.host.storage.run_files import EXPERIMENT
 HOST_RUNS = "HEARSAY_HOST_RUNS"
 HOST_FOLDER = "HEARSAY_HOST_FOLDER"
 """These two variables name the folders of the runs and of the experiment on the host."""
+HOST_MOUNTS = "HEARSAY_HOST_MOUNTS"
+"""This variable has `HostPaths.mounts` as JSON."""
 RUNS = "/runs"
 EXPERIMENTS = "/experiments"
+RECENT_CHARACTERS = 4096
 _MOUNTED = re.compile(rf"(?<![\w./~-])({RUNS}|{EXPERIMENTS})(?![\w-]|\.\w)")
 _COMPOSE_FOLDER = "/compose" * 64
 """Stands for the folder of the Compose file, whose path is unknown; deep enough for any `..`."""
@@ -30,6 +33,8 @@ class HostPaths:
 
     runs: str
     experiments: str
+    mounts: Mapping[str, str] = field(default_factory=dict)
+    """The host's absolute path for each further mount that has another one in the containers."""
 
     def in_text(self, text: str) -> str:
         """Return a text with the host's path in place of each path of the container."""
@@ -43,6 +48,9 @@ class HostPaths:
         """
 
         def translate(path: str) -> str:
+            for mounted, folder in self.mounts.items():
+                if PurePosixPath(path).is_relative_to(mounted):
+                    return str(folder / PurePosixPath(path).relative_to(mounted))
             on_host = self._on_host(PurePosixPath(path))
             return os.path.relpath(on_host, self._on_host(run_dir)) if on_host else path
 
@@ -87,9 +95,12 @@ class TranslatedStream:
     def __init__(self, stream: TextIO, paths: HostPaths) -> None:
         self._stream = stream
         self._paths = paths
+        self.recent = ""
+        """The end of what was written."""
 
     def write(self, text: str) -> int:
         """Write a text with the host's paths."""
+        self.recent = (self.recent + text)[-RECENT_CHARACTERS:]
         self._stream.write(self._paths.in_text(text))
         return len(text)
 

@@ -4,12 +4,26 @@ import re
 from collections.abc import Iterator
 
 from coordinator.launch.scripts.user_script import UserScript
+from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import note
 
 COORDINATOR = "hearsay-coordinator"
+_IMAGE_NAME = re.compile(
+    r"(\w[\w.-]*(:\d+)?/)?[a-z0-9][a-z0-9._/-]*(?<=[a-z0-9])(:\w[\w.-]*)?(@sha256:[0-9a-f]{64})?", re.ASCII
+)
 _IMPORTS_PRETRAINED = re.compile(rb"^\s*(import|from) (transformers|peft)\b", re.MULTILINE)
+
+
+def parse_base_image(name: str | None) -> str:
+    """Return the value of `--base-image`, empty without one; raises BadInput."""
+    if name is not None and not _IMAGE_NAME.fullmatch(name):
+        raise BadInput(
+            f"--base-image {name}: expected the name of an image, such as my-base:1; for a Dockerfile, first "
+            "run docker build --tag my-base:1 DIR"
+        )
+    return name or ""
 
 
 def wants_gpus(experiment: Experiment) -> bool:

@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 
 from hearsay.deploy.caches import Caches
 from hearsay.deploy.compose_input import ComposeInput, escaped, in_container, relative_to_file
 from hearsay.deploy.containers import Group, Yaml
 from hearsay.deploy.secret_files import find_secrets
+from hearsay.deploy.user_mounts import Mount
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import custom_components, device_parts
@@ -22,7 +24,8 @@ def coordinator_mounts(experiment: Experiment, source: ComposeInput, requirement
     if is_site(experiment):
         seen = [source.folder / source.file.name, *files_copied(experiment).values(), *_code(experiment)]
         seen += [requirements] if requirements else []
-    return ["./runs:/runs", "key:/key", "alive:/alive", *_binds(seen, source)]
+    added = _added(replace(one, is_writable=False) for one in source.mounts)
+    return ["./runs:/runs", "key:/key", "alive:/alive", *_binds(seen, source), *added]
 
 
 def device_mounts(experiment: Experiment, group: Group, source: ComposeInput, caches: Caches) -> list[Yaml]:
@@ -33,15 +36,15 @@ def device_mounts(experiment: Experiment, group: Group, source: ComposeInput, ca
     """
     # The container of a script listens for the coordinator in `alive`.
     common = ["key:/key:ro", "alive:/alive" if source.script else "alive:/alive:ro", *caches.volumes]
+    common += _added(source.mounts)
     if group.device is not None and is_site(experiment):
-        files = sorted(_site_files(experiment, group.device).items())
+        own = _site_files(experiment, group.device).items()
+        files = sorted((seen_as, file) for seen_as, file in own if seen_as.is_relative_to(source.folder))
         runs = ["./runs:/runs"] if installed_parts(experiment) else []
         return [*runs, *common, *(one for seen_as, file in files for one in _bind(file, seen_as, source))]
-    read_there = files_read(experiment).keys() - files_copied(experiment).keys()
-    reads_beside = source.script or custom_components(experiment) or read_there
-    beside = (
-        _bind(source.folder, source.folder, source, is_written=bool(source.script)) if reads_beside else []
-    )
+    beside = []
+    if reads_folder(experiment, source):
+        beside = _bind(source.folder, source.folder, source, is_written=bool(source.script))
     return [
         "./runs:/runs",
         caches.data,
@@ -49,6 +52,12 @@ def device_mounts(experiment: Experiment, group: Group, source: ComposeInput, ca
         *([f"payloads:{PAYLOADS}"] if shares_memory(experiment) else []),
         *beside,
     ]
+
+
+def reads_folder(experiment: Experiment, source: ComposeInput) -> bool:
+    """Say whether devices need files of the experiment's folder, which the run folder does not copy."""
+    read_there = files_read(experiment).keys() - files_copied(experiment).keys()
+    return bool(source.script or custom_components(experiment) or read_there)
 
 
 def shares_memory(experiment: Experiment) -> bool:
@@ -95,24 +104,31 @@ def _code(experiment: Experiment) -> list[Path]:
 
 def _binds(paths: Iterable[Path], source: ComposeInput) -> list[Yaml]:
     """Return read-only volumes for the folder of the experiment file, or for files in it."""
-    return [volume for path in sorted(set(paths)) for volume in _bind(path, path, source)]
+    inside = sorted({path for path in paths if path.is_relative_to(source.folder)})
+    return [volume for path in inside for volume in _bind(path, path, source)]
 
 
 def _bind(path: Path, seen_as: Path, source: ComposeInput, *, is_written: bool = False) -> list[Yaml]:
     """Return volumes that show a file or folder as if it were at seen_as, without invitations."""
+    mount = Mount(path, Path(in_container(seen_as, source)), is_written, tuple(find_secrets(path)))
+    return _volumes(mount, relative_to_file(path, source.base))
 
-    def volume(kind: str, target: Path, **origin: str) -> Yaml:
-        read_only = not (is_written and target == seen_as)
-        return {
-            "type": kind,
-            **origin,
-            "target": escaped(in_container(target, source)),
-            "read_only": read_only,
-        }
 
-    volumes = [volume("bind", seen_as, source=relative_to_file(path, source.base))]
-    for secret in find_secrets(path):
-        target = seen_as / secret.relative_to(path)
+def _added(mounts: Iterable[Mount]) -> list[Yaml]:
+    """Return the volumes of `--mount`; their paths are absolute, since they do not move with the project."""
+    return [volume for mount in mounts for volume in _volumes(mount, escaped(str(mount.source)))]
+
+
+def _volumes(mount: Mount, origin: str) -> list[Yaml]:
+    """Return a mount, and the volumes that hide its secrets; origin: its source in the Compose file."""
+
+    def volume(kind: str, target: Path, **source: str) -> Yaml:
+        read_only = not (mount.is_writable and target == mount.target)
+        return {"type": kind, **source, "target": escaped(str(target)), "read_only": read_only}
+
+    volumes = [volume("bind", mount.target, source=origin)]
+    for secret in mount.secrets:
+        target = mount.target / secret.relative_to(mount.source)
         volumes.append(
             volume("tmpfs", target) if secret.is_dir() else volume("bind", target, source=os.devnull)
         )

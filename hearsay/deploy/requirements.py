@@ -37,11 +37,12 @@ class Requirements:
 
     Attributes:
         file: The user's requirements.txt.
-        torch_version: The version of torch in the image.
+        torch_version: The version of torch in the image; empty with a base image of the user.
         lines: The lines for pip, whose paths are those of the copies.
         constraints: The lines of the constraint files.
         copies: The local files that the lines need, by the paths of their copies.
         extras: The extras of Hearsay that the file asks for.
+        torch_lines: The lines that name a version of torch, for a base image without any.
     """
 
     file: Path
@@ -50,6 +51,7 @@ class Requirements:
     constraints: list[str] = field(default_factory=list)
     copies: dict[str, Path] = field(default_factory=dict)
     extras: set[str] = field(default_factory=set)
+    torch_lines: list[str] = field(default_factory=list)
     _read: set[tuple[Path, bool]] = field(default_factory=set)
     """The files that were read, and whether as constraints."""
     _num_paths: int = 0
@@ -102,7 +104,7 @@ class Requirements:
             self.extras.update(re.findall(r"[\w-]+", named[1]) if named else ())
             return []
         if name == "torch":
-            self._warn_of_other_torch(requirement, f"{place}: {text}")
+            self._note_torch(requirement, f"{place}: {text}")
             return []
         if _PART_OF_TORCH.fullmatch(name):
             note(f"note: {self.file}: CUDA libraries and Triton are left out; they come with torch")
@@ -120,11 +122,20 @@ class Requirements:
         marker = "".join(text.partition(";")[1:])
         return [f"{self._copy(path, place)}{bracket}{extras}{marker}{separator}{options}"]
 
-    def _warn_of_other_torch(self, requirement: Requirement | None, what: str) -> None:
-        wanted = str(requirement.specifier) if requirement and not requirement.url else None
-        # A suffix such as +cpu names the build, which TORCH_INDEX selects.
-        if wanted is None or self.torch_version not in SpecifierSet(re.sub(r"\+[\w.]+", "", wanted)):
-            note(f"warning: {what} is ignored; the image keeps torch {self.torch_version}")
+    def _note_torch(self, requirement: Requirement | None, what: str) -> None:
+        wanted = None
+        if requirement and not requirement.url:
+            # A suffix such as +cpu names the build, which TORCH_INDEX selects.
+            wanted = re.sub(r"\+[\w.]+", "", str(requirement.specifier))
+        if self.torch_version:
+            if wanted is None or self.torch_version not in SpecifierSet(wanted):
+                note(f"warning: {what} is ignored; the image keeps torch {self.torch_version}")
+        elif wanted is None:
+            note(f"warning: {what} is ignored; install it in the base image")
+        elif requirement and wanted:
+            marker = f"; {requirement.marker}" if requirement.marker else ""
+            self.torch_lines.append(f"torch{wanted}{marker}")
+            note(f"note: {what} applies only if the base image has no torch")
 
     def _copy(self, path: Path, place: str, *, only_archives: bool = False) -> str:
         """Note the files of a local package or of a folder of packages; return its path in the build."""

@@ -138,7 +138,7 @@ BAD_VALUES = {
         "flops_per_cycle": ("0", "must be >= 0.001 and <= 1e+09"),
         "cycles_per_sample": ("-1", "must be >= 0 and <= 1e+15"),
         "switched_capacitance": ("1", "must be >= 0 and <= 1e-15"),
-        "compute": ("'guessed'", "expected 'modelled' or 'measured'"),
+        "compute": ("'guessed'", "expected 'modelled', 'measured' or 'wall'"),
         "tx_circuit_power_w": ("-1", "must be >= 0 and <= 1000 W"),
         "amplifier_efficiency": ("30", "must be >= 0.001 and <= 1"),
         "rx_power_w": ("-1", "must be >= 0 and <= 1000 W"),
