@@ -37,6 +37,11 @@ def inspect(container, what):
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
 
+def last_lines(output):
+    """Return what the containers have printed, without the lines of Compose itself."""
+    return [line.partition("| ")[2].rstrip() for line in output.splitlines() if "| " in line]
+
+
 def write_wheels_override(file, *services):
     """Write a Compose file that adds local wheels, if there are any, to the builds of these services."""
     wheels = os.environ.get("PIP_FIND_LINKS")

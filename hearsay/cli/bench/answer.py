@@ -67,7 +67,7 @@ def title(record: BenchRecord) -> str:
     if record.is_built_in and first["params"] != "quickstart":
         first["params"] += " parameters"
     first["radio"] += " radio"
-    first["launcher"] = ""  # containers are always measured beside a local run
+    first["launcher"] = "in containers" if first["launcher"] == "compose" else ""
     common = [value for name, value in first.items() if value and name not in varying]
     return f"Wall-clock time of a round: {', '.join(common)}" if common else "Wall-clock time of a round"
 

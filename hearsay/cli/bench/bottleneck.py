@@ -66,6 +66,11 @@ def evaluation_share(case: CaseRecord) -> float:
     return min(1.0, middle(case, lambda m: (m.evaluation_wall_s or 0.0) / m.usual_period_wall_s))
 
 
+def channel_share(case: CaseRecord) -> float:
+    """Return the share of the simulated channel in the period of a case; 0 unless its clock is paced."""
+    return min(1.0, middle(case, lambda m: (m.channel_wall_s or 0.0) / m.usual_period_wall_s))
+
+
 def slowest(record: BenchRecord) -> CaseRecord:
     """Return the case with the longest time per step."""
     return max(record.cases, key=lambda case: middle(case, _step_wall_s))
@@ -115,9 +120,16 @@ def _diagnose(case: CaseRecord, experiment: Experiment, num_cores: int | None) -
     takes = f"{share(case, PARTS[largest]):.0%} of a round"
     if largest == "checkpoints":
         return _Diagnosis(f"checkpoints take {takes}", [_Remedy("raise runtime.checkpoint_every")])
+    if largest == "waiting" and channel_share(case) > share(case, PARTS["waiting"]) / 2:
+        finding = f"the simulated channel takes {channel_share(case):.0%} of the time"
+        remedies = [_less_often(experiment)]
+        if experiment.codec.kind == "float32":
+            remedies.insert(0, _Remedy("codec.kind = int8 sends a quarter of the bytes", "codec.kind=int8"))
+        return _Diagnosis(finding, remedies)
     if largest == "waiting" and share(case, ("pace",)) > share(case, ("wait",)):
         finding = f"waiting takes {takes}, mostly for the paced clock"
-        return _Diagnosis(finding, [_Remedy("lower runtime.time_scale")])
+        may_hurry = experiment.device.compute != "wall"
+        return _Diagnosis(finding, [_Remedy("lower runtime.time_scale")] if may_hurry else [])
     if largest == "waiting" and worker_size(experiment) > 1:
         setting = (
             "transport.kind = zmq" if case.bound_by_interpreter_lock else "resources.devices_per_process = 1"

@@ -110,6 +110,8 @@ class Options:
     compose: bool = False
     method: str = ""
     processor: str = ""
+    base_image: str = ""
+    mounts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from hearsay.cli.exits import EXIT_SIGNAL, report_errors
-from hearsay.cli.options import AsJson, Overrides, is_given
+from hearsay.cli.options import AsJson, BaseImage, Mounts, Overrides, is_given
 from hearsay.cli.script_command import WithScript, command_after_dashes
 from hearsay.cli.usage import WithRemedies
 
@@ -118,7 +118,8 @@ def latency(
         bool,
         typer.Option(
             "--compose",
-            help="Also run each case in the containers of `hearsay render compose`.",
+            help="Also run each case in the containers of `hearsay render compose`; a script, or a file with "
+            "--base-image, runs only there.",
             rich_help_panel="Containers and other hosts",
         ),
     ] = False,
@@ -139,6 +140,8 @@ def latency(
         ),
     ] = None,
     as_json: AsJson = False,
+    base_image: BaseImage = None,
+    mounts: Mounts = None,
 ) -> None:
     """Measure the wall-clock time of a round and of a whole run, and name the bottleneck.
 
@@ -157,11 +160,12 @@ def latency(
         from hearsay.cli.bench.answer import print_bench
         from hearsay.cli.bench.capacity import require_capacity
         from hearsay.cli.bench.cases import Options, order, parse_request
-        from hearsay.cli.bench.containers import require_containers
+        from hearsay.cli.bench.containers import build_images, require_containers
         from hearsay.cli.bench.custom_file import file_request
         from hearsay.cli.bench.latency import Bench, bench_folder, measure_all
         from hearsay.cli.bench.link import parse_link
         from hearsay.cli.bench.prediction import require_predictable
+        from hearsay.deploy.images import parse_base_image
         from hearsay.terminal.console import open_console
         from hearsay.terminal.delayed_progress import DelayedProgress
         from protocol.errors import BadInput, Interrupted
@@ -169,14 +173,16 @@ def latency(
         from protocol.host.notes import note
 
         command = command_after_dashes(context)
-        script = None if command is None else UserScript.of(command)
+        script = None if command is None else UserScript.of(command, is_local=not compose)
         if bool(listen) != bool(secret):
             raise BadInput("--listen, --secret: one needs the other; devices rejoin for each run")
         if listen and compose:
             raise BadInput("--listen, --compose: devices are external or in containers; choose one")
-        if script and (listen or compose):
-            flag = "--listen" if listen else "--compose"
-            raise BadInput(f"{flag}: a script is measured in processes of this host; leave the option out")
+        if script and listen:
+            raise BadInput("--listen: a script is measured on this host; leave the option out")
+        if (base_image is not None or mounts) and not (compose and (file or script)):
+            flag = "--mount" if mounts else "--base-image"
+            raise BadInput(f"{flag}: needs --compose, and an experiment file or a script")
         given_link = None if link is None else parse_link(link)
         if given_link and (listen or compose):
             flag = "--listen" if listen else "--compose"
@@ -196,6 +202,7 @@ def latency(
         if quick:
             defaults = defaults | _QUICK_COUNTS
         options = Options(devices, params, transport, radio, rounds, repeats, compose, method, processor)
+        options = replace(options, base_image=parse_base_image(base_image), mounts=tuple(mounts or ()))
         left_out = {name: value for name, value in defaults.items() if not is_given(context, name)}
         options = Options(**(vars(options) | left_out))
         if listen and "," in options.devices:
@@ -215,6 +222,7 @@ def latency(
             with suppress(Interrupted):  # the measurement then ends before its first run
                 require_capacity(request, interrupt, is_local=not listen)
                 require_containers(request, interrupt)
+                build_images(request, folder, interrupt)
             if script:
                 note(f"note: {RUNS_AGAIN}")
             if listen and any(wanted.may_use_gpus for wanted in request.experiments.values()):

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from coordinator.launch.scripts.user_script import EXAMPLE, UserScript
+from coordinator.launch.scripts.user_script import EXAMPLE, UserScript, with_loop
 from hearsay.cli.bench.cases import (
     WARMUP_ROUNDS,
     Case,
@@ -15,6 +15,7 @@ from hearsay.cli.bench.cases import (
     parse_counts,
 )
 from hearsay.deploy.compose_input import ComposeInput
+from hearsay.deploy.user_mounts import parse_mounts
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
@@ -22,8 +23,10 @@ from protocol.experiment.files.toml_text import TomlSource, TomlText
 
 _OWN_LOG = ("log.keep_every=1", "log.sinks=[]")
 """The log must keep every round, and the user's dashboards should not get the runs of a measurement."""
-_NETWORK = TomlText('devices = 4\nradio.kind = "ideal"\nruntime.clock = "wall"\n')
+NETWORK = 'devices = 4\nradio.kind = "ideal"\nruntime.clock = "wall"\n'
 """The experiment of a script without a file."""
+NETWORK_FILE = "hearsay-bench-network.toml"
+"""Its name in containers."""
 
 
 def file_request(
@@ -34,7 +37,7 @@ def file_request(
     Raises BadInput.
     """
     num_rounds, num_repeats = parse_counts(options.rounds, options.repeats)
-    source = file or _NETWORK
+    source = file or TomlText(NETWORK)
     written = _as_written(source, overrides, script)
     if options.params:
         own = "a script has its own model" if script else "with a file use --set model.kind=VALUE"
@@ -49,7 +52,9 @@ def file_request(
     for choice in choices(options, min_devices=1):
         wanted = _load(source, (*common, *endless), choice, script)
         kind = wanted.transport.kind
-        for launcher in launchers(compose=options.compose):
+        # An image of its own has other packages than this host, so a local run is no baseline for it.
+        has_own_image = options.compose and (script or options.base_image)
+        for launcher in ("compose",) if has_own_image else launchers(compose=options.compose):
             case = Case(
                 devices=wanted.devices,
                 params=_name_of(script) if script else Path(str(source)).name,
@@ -61,6 +66,13 @@ def file_request(
             )
             experiments[case] = wanted
             own_overrides[case] = (*endless, *choice.overrides)
+    sources = {}
+    if file or options.compose:
+        named = file or Path(NETWORK_FILE)
+        mounts = parse_mounts(options.mounts, named.parent.resolve())
+        for case, own in own_overrides.items():
+            settings = tuple(with_loop((*common, *own), script))
+            sources[case] = ComposeInput(named, settings, None, script, mounts, options.base_image)
     return Request(
         experiments,
         num_rounds,
@@ -68,7 +80,7 @@ def file_request(
         file=file,
         script=script,
         overrides=common,
-        sources={case: ComposeInput(file, (*common, *own)) for case, own in own_overrides.items() if file},
+        sources=sources,
         planned_rounds=written.planned_rounds or None,
     )
 

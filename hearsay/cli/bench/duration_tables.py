@@ -8,7 +8,7 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from hearsay.cli.bench.bottleneck import evaluation_share
+from hearsay.cli.bench.bottleneck import channel_share, evaluation_share
 from hearsay.cli.bench.prediction import OVERLAP
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Prediction, middle
 from hearsay.cli.bench.table import milliseconds
@@ -17,7 +17,9 @@ from hearsay.cli.bench.table import milliseconds
 def period_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], str]) -> Table:
     """Return the measured period of each case; key is the header of the labels, and empty for one case."""
     has_evaluations = any(evaluation_share(case) for case in record.cases)
-    headers = ["period\n(ms)", "per step\n(ms)", *["evaluation"] * has_evaluations, *_total_header(record)]
+    headers = ["period\n(ms)", "per step\n(ms)", *["evaluation"] * has_evaluations]
+    is_paced = any(one.channel_wall_s is not None for case in record.cases for one in case.measurements)
+    headers += [*["channel"] * is_paced, *_total_header(record)]
     table = plain_table([key] if key else [], headers)
     for case in record.cases:
         period_s = middle(case, lambda m: m.usual_period_wall_s)
@@ -25,6 +27,8 @@ def period_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], st
         cells += [milliseconds(period_s), _per_step(case, period_s)]
         if has_evaluations:
             cells.append(f"{evaluation_share(case):.0%}")
+        if is_paced:
+            cells.append(f"{channel_share(case):.0%}")
         if record.planned_rounds:
             cells.append(duration(middle(case, lambda m: m.projected_wall_s)))
         table.add_row(*map(Text, cells))

@@ -19,6 +19,7 @@ from hearsay.cli.bench.measure import (
     measure_containers,
     measure_run,
     measure_script,
+    measure_script_in_containers,
 )
 from hearsay.cli.bench.prediction import predict
 from hearsay.cli.bench.record import RECORD, BenchRecord, CaseRecord, Limits, SizeRecord, write
@@ -87,10 +88,12 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
         cold_startup_wall_s=None,
         planned_rounds=request.planned_rounds,
         link=request.link,
+        base_image=next((source.base_image for source in request.sources.values()), ""),
     )
     step = Step(0, request.cases[0])
     try:
-        if bench.launcher.starts_devices and not (request.script or interrupt.count):
+        is_local = bench.launcher.starts_devices and any(case.launcher == "local" for case in request.cases)
+        if is_local and not (request.script or interrupt.count):
             warm_up(*request.experiments.values())
             cold_s = cold_startup_wall_s(first, bench.folder, interrupt)
             record = record.model_copy(update={"cold_startup_wall_s": cold_s})
@@ -129,6 +132,11 @@ def _measure_case(bench: Bench, case: Case, repeat: int) -> RunMeasurement:
     wanted, folder, interrupt = bench.request.experiments[case], bench.folder, bench.interrupt
     if case.launcher == "compose":
         source = bench.request.sources.get(case)
+        if source and source.script:
+            rounds = bench.request.rounds
+            return measure_script_in_containers(
+                wanted, source, folder, rounds=rounds, repeat=repeat, interrupt=interrupt
+            )
         return measure_containers(wanted, source, folder, repeat=repeat, interrupt=interrupt)
     if script := bench.request.script:
         rounds = bench.request.rounds

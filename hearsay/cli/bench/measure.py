@@ -12,17 +12,20 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.launch.launcher import Launcher
 from coordinator.launch.scripts.launcher import ScriptLauncher
 from coordinator.launch.scripts.user_script import UserScript
+from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Died, Finished
 from coordinator.results.outcome import Outcome
+from coordinator.results.summary.pacing import missed_deadlines
 from coordinator.run import HERE, run
 from hearsay.cli.bench.cases import MIN_ROUNDS, WARMUP_ROUNDS
 from hearsay.cli.bench.containers import run_in_containers
-from hearsay.cli.bench.period import period_of
+from hearsay.cli.bench.period import channel_wall_s, period_of
 from hearsay.cli.bench.probe import Probe
 from hearsay.cli.bench.record import Measurement
 from hearsay.cli.bench.rounds import after_warmup, times
 from hearsay.cli.bench.traffic import Traffic, traffic_of
 from hearsay.deploy.compose_input import ComposeInput
+from hearsay.deploy.images import wants_gpus
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.benchmarking import benchmarking
@@ -85,9 +88,7 @@ class _Stop(Interrupt):
 
     @property
     def count(self) -> int:  # type: ignore[override]  # no signal handler writes it
-        probe = self._probe
-        is_due = probe.has_all_rounds or probe.early_end is not None or probe.first_round > 0
-        return max(self._interrupt.count, int(is_due))
+        return max(self._interrupt.count, int(self._probe.is_over))
 
     @property
     def grace_wall_s(self) -> float:
@@ -138,6 +139,25 @@ def measure_containers(
         outcome = run_in_containers(wanted, source, place, interrupt)
         _require_valid(outcome)
         return _read(outcome, wanted, None, repeat, wanted.rounds - WARMUP_ROUNDS)
+
+
+def measure_script_in_containers(
+    wanted: Experiment, source: ComposeInput, folder: Path, *, rounds: int, repeat: int, interrupt: Interrupt
+) -> RunMeasurement:
+    """Like measure_script, in a Compose cluster, whose log shows when the rounds are complete."""
+
+    def replay(run_dir: Path) -> Probe:
+        probe = Probe(wanted, sees_devices=False, num_rounds=WARMUP_ROUNDS + rounds)
+        for event in read_events(run_dir):
+            probe.show(event)
+        return probe
+
+    with run_folder(folder) as place:
+        outcome = run_in_containers(wanted, source, place, interrupt, lambda run_dir: replay(run_dir).is_over)
+        _require_all_rounds(outcome, replay(outcome.folder), rounds)
+        measured = _read(outcome, wanted, None, repeat, rounds)
+    uses_gpus = wants_gpus(wanted)
+    return replace(measured, measurement=measured.measurement.model_copy(update={"uses_gpus": uses_gpus}))
 
 
 def cold_startup_wall_s(wanted: Experiment, folder: Path, interrupt: Interrupt) -> float:
@@ -214,6 +234,8 @@ def _read(
         evaluation_wall_s=period.evaluation_wall_s,
         local_steps=period.num_steps,
         training_wall_s=period.training_wall_s,
+        channel_wall_s=channel_wall_s(outcome.history, wanted, rounds),
+        lateness=missed_deadlines(outcome.history, wanted),
     )
     return RunMeasurement(
         measurement,

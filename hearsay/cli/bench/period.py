@@ -59,6 +59,23 @@ def period_of(run: History, experiment: Experiment, rounds: int) -> Period:
     return Period(wall_s, evaluation_s, num_steps, fmean(report.stages_wall_s.train for report in trained))
 
 
+def channel_wall_s(run: History, experiment: Experiment, rounds: int) -> float | None:
+    """Return what the simulated channel adds to the period of a paced run; None with another clock.
+
+    That is the simulated period without the computing of the slowest device: airtime, retransmissions and
+    waiting for slots, as far as training does not hide them.
+    """
+    if experiment.runtime.clock != "paced":
+        return None
+    count = rounds - 1
+    devices = [reports for reports in after_warmup(run, WARMUP_ROUNDS - 1, rounds) if len(reports) == rounds]
+    if not devices:
+        return None
+    period_s = fmean(reports[-1].cost.air_s - reports[0].cost.air_s for reports in devices) / count
+    computing_s = max(sum(one.cost.compute_air_s for one in reports[1:]) for reports in devices) / count
+    return experiment.runtime.time_scale * max(0.0, period_s - computing_s)
+
+
 def misses_checkpoints(experiment: Experiment, rounds: int) -> bool:
     """Return whether an experiment asks for checkpoints, but none falls into the rounds of its period."""
     every = experiment.runtime.checkpoint_every

@@ -68,6 +68,11 @@ class Probe:
             for newest, num_whole in zip(self._newest, self._num_whole, strict=True)
         )
 
+    @property
+    def is_over(self) -> bool:
+        """Whether no more rounds of scripts can be measured."""
+        return self.has_all_rounds or self.early_end is not None or self.first_round > 0
+
     def show(self, event: Event) -> None:
         """Process an event of the run."""
         if isinstance(event, Started):

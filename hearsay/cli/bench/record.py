@@ -111,6 +111,10 @@ class Measurement(Strict):
     projected_wall_s: float | None = None
     """The whole run with its start-up; None unless its rounds are known."""
     predictions: tuple[Prediction, ...] = ()
+    channel_wall_s: float | None = None
+    """With the paced clock: the part of the period that the simulated channel adds."""
+    lateness: str = ""
+    """Why the host has not kept up with the paced clock; empty if it has."""
 
     @property
     def usual_period_wall_s(self) -> float:
@@ -193,6 +197,8 @@ class BenchRecord(Strict):
     """Rounds of the user's experiment; None for scripts and built-in cases."""
     link: Link | None = None
     """The link of the predictions."""
+    base_image: str = ""
+    """The value of `--base-image`."""
     sizes: tuple[SizeRecord, ...] = ()
     cases: tuple[CaseRecord, ...] = ()
 
@@ -237,6 +243,9 @@ class BenchRecord(Strict):
     def warnings(self) -> list[str]:
         """Reasons not to trust the record."""
         said = self.noise_warnings
+        for case in self.cases:
+            late = [one.lateness for one in case.measurements if one.lateness]
+            said += [f"LATE ({case.case}): {reason}" for reason in late[:1]]
         own = () if self.is_built_in else self.cases
         num_repeats = [len(size.limits) for size in self.sizes] + [len(case.measurements) for case in own]
         if 1 in num_repeats:

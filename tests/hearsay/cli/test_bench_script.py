@@ -74,7 +74,8 @@ def test_bad_input_leaves_no_files(shell, tmp_path):
         (file,): "net.toml: its devices are scripts; add the script's command, as in -- python train.py",
         (file, "--transport", "memory", *command): "net.toml with --transport memory: transport.kind",
         ("--params", "1M", *command): "--params: selects built-in cases; a script has its own model",
-        ("--compose", *command): "--compose: a script is measured in processes of this host",
+        ("--mount", ".", *command): "--mount: needs --compose",
+        ("--compose", "--base-image", "./Dockerfile", *command): "expected the name of an image",
         ("--",): "no command",
     }
     for arguments, what in faults.items():

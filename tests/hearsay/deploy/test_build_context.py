@@ -1,6 +1,7 @@
 """The build of a rendered file: its sources, its tag, and the caches that replace downloads."""
 
 import shlex
+from dataclasses import replace
 from functools import cache
 from zipfile import ZipFile
 
@@ -13,6 +14,7 @@ from hearsay.deploy import build_context, rendered
 from hearsay.deploy.build_context import BuildContext
 from hearsay.deploy.compose import render_compose
 from hearsay.deploy.compose_input import ComposeInput
+from hearsay.deploy.images import parse_base_image
 from hearsay.deploy.rendered import DEVICES, require_current_file
 from protocol.errors import BadInput
 from tests.support import ROOT
@@ -65,6 +67,25 @@ def test_tag_follows_the_packages_and_not_the_script(source, tmp_path):
         (tmp_path / "a-1.0-py3-none-any.whl").write_bytes(content)
         images.add(image())
     assert len(images) == 4
+
+
+def test_base_image_keeps_its_torch(source, tmp_path, capsys):
+    (tmp_path / "requirements.txt").write_text("torch==2.7.1+cu126\nopencv-python\n")
+    default = BuildContext.of(SCRIPTS, source)
+    assert "require opencv-python-headless" in capsys.readouterr().err
+    builds = [BuildContext.of(SCRIPTS, replace(source, base_image=name)) for name in ("a:1", "a:2")]
+    assert "warning" not in capsys.readouterr().err
+    assert len({one.image for one in (default, *builds)}) == 3
+    assert builds[0].files["project/torch.txt"] == b"torch==2.7.1\n"
+    assert b"torch" not in builds[0].files["project/requirements.txt"]
+
+
+@pytest.mark.parametrize("name", ["base", "nvcr.io/nvidia/pytorch:25.06-py3", "localhost:5000/a_b/c:V1"])
+def test_names_of_images(name):
+    assert parse_base_image(name) == name
+    for wrong in ("", f"./{name}", f"{name}/", f"{name} x", f"${name}"):
+        with pytest.raises(BadInput, match="expected the name of an image"):
+            parse_base_image(wrong)
 
 
 def test_one_image_is_built_for_all_services(tmp_path):

@@ -13,7 +13,7 @@ from safetensors.numpy import load_file
 
 from protocol.stored.reading import stored_experiment
 from tests.support import ROOT
-from tests.support.docker import BUILD_WALL_S, User, inspect, why_no_engine, write_wheels_override
+from tests.support.docker import BUILD_WALL_S, User, inspect, last_lines, why_no_engine, write_wheels_override
 from tests.support.runs import events, wait_until
 from tests.support.sites import write_sites, write_table
 
@@ -37,11 +37,6 @@ def user(tmp_path):
 
 def summary_of(folder):
     return json.loads((folder / "summary.json").read_text())
-
-
-def last_lines(output):
-    """Return what the containers have printed, without the lines of Compose itself."""
-    return [line.partition("| ")[2].rstrip() for line in output.splitlines() if "| " in line]
 
 
 def press_ctrl_c(up):

@@ -11,6 +11,7 @@ def mismatches(a: BenchRecord, b: BenchRecord, cases: Sequence[Case], names: tup
     """Return a warning for each mismatch in the records, or in these cases, which both have."""
     said = [
         *_differs("command", shlex.join(a.command), shlex.join(b.command)),
+        *_differs("base_image", a.base_image, b.base_image),
         *_differs("overrides", _own_overrides(a, b), _own_overrides(b, a)),
     ]
     cases_a, cases_b = ({record.case: record for record in one.cases} for one in (a, b))
