@@ -44,7 +44,11 @@ def read_loss_matrix(
 ) -> dict[tuple[int, int], Delivery]:
     """Return what each link delivers, by sender and receiver, from a matrix of losses; raises BadInput."""
     source = f"radio.packet_loss = {file}"
-    matrix = square_matrix(read_rows(Path(file), source), num_devices, source)
+    rows = read_rows(Path(file), source)
+    try:
+        matrix = square_matrix(rows, num_devices, source)
+    except BadInput as error:
+        raise BadInput(f"{error}; write losses like 0.1, and nan where there is no link") from error
     if has_ideal_downlink:
         if (matrix[SERVER, 1:] > 0).any() and not (matrix[1:, SERVER] > 0).any():
             raise BadInput(

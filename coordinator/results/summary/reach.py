@@ -155,9 +155,10 @@ def _why_untrained(run: History, experiment: Experiment, device: int, lost: Coll
         rate = ", or raise radio.spectral_efficiency, the rate of that worst case" * has_lowest_rate
         idling = ", or lower device.idle_power_w" * (experiment.device.idle_power_w > 0)
         by_policy = ", or the policy never chose them" * (experiment.policy.kind != "none")
+        shorter = ", or let the method declare shorter messages" * is_custom(experiment.aggregation.method)
         return (
             f"the batteries never held the worst-case energy of a round{by_policy}; raise budget.joules, "
-            f"harvest_joules or capacity_joules{rate}{idling}"
+            f"harvest_joules or capacity_joules{rate}{idling}{shorter}"
         )
     if totals.choices and not (totals.choices.sends and totals.choices.local_steps):
         hint = "; a common cause is that state.loss is NaN at first, or state.energy_left_j infinite"

@@ -25,6 +25,7 @@ from protocol.components.loader import short
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, has_stale_clients
@@ -139,10 +140,11 @@ def _reserved_lowest_rate(run: History, experiment: Experiment) -> tuple[str, ..
     )
     if not rich or has_other_end:
         return ()
+    shorter = ", or let the method declare shorter messages" * is_custom(experiment.aggregation.method)
     return (
         f"{name_devices(sorted(rich))} left with most of the energy unspent, since a budget reserves an "
         f"exchange at radio.spectral_efficiency = {experiment.radio.spectral_efficiency:g}; raise that "
-        "lowest rate",
+        f"lowest rate{shorter}",
     )
 
 

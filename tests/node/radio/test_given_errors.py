@@ -272,7 +272,7 @@ def test_a_tree_avoids_the_lossy_link(tmp_path):
     [
         (100 * LOSSES, "from 0 to 1 has 10; expected a probability"),
         (np.nan * LOSSES, "has no number"),
-        (LOSSES[:2], "expected 3 of 3"),
+        (LOSSES[:2], "expected 3 of 3; write losses like 0.1, and nan"),
         (np.ones((3, 3)), "no link can deliver"),
     ],
 )
