@@ -70,9 +70,9 @@ def file_request(
     if file or options.compose:
         named = file or Path(NETWORK_FILE)
         mounts = parse_mounts(options.mounts, named.parent.resolve())
-        for case, own in own_overrides.items():
-            settings = tuple(with_loop((*common, *own), script))
-            sources[case] = ComposeInput(named, settings, None, script, mounts, options.base_image)
+        for case, of_case in own_overrides.items():
+            all_overrides = tuple(with_loop((*common, *of_case), script))
+            sources[case] = ComposeInput(named, all_overrides, None, script, mounts, options.base_image)
     return Request(
         experiments,
         num_rounds,

@@ -128,7 +128,7 @@ class RotatedLayout(DifferenceLayout):
                 given = x[values]
                 np.subtract(given, memory[values][: len(given)], out=d.reshape(-1)[: len(given)])
                 d.reshape(-1)[len(given) :] = 0
-                rms = np.sqrt(squared_norms(d)) / _SIDE
+                rms = np.sqrt(squared_norms(d)) / np.float32(_SIDE)
                 scales[blocks] = _to_bfloat16(rms * np.float32(STEP_OVER_RMS[self.bits] / 32))
                 d *= drawn[: len(d)]
                 _hadamard_(d, spare)  # 16 z
