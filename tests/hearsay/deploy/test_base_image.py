@@ -120,7 +120,7 @@ def test_script_on_a_base_image_with_a_mount(user, base_image):
     [case] = json.loads(file.read_text())["cases"]
     [measured] = case["measurements"]
     assert 2 * 32 * 10_100 / 6e6 < measured["channel_wall_s"] < measured["round_period_wall_s"]
-    assert "in containers" in output
+    assert "in containers" in " ".join(output.split())
     assert "channel" in output
 
     (user.home / "disk/library").write_text("libother.so.2")
