@@ -6,6 +6,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from coordinator.schedule.overlap import has_high_momentum
 from hearsay.cli.bench.bottleneck import PARTS, bottleneck, share, slowest
 from hearsay.cli.bench.duration_tables import period_table, plain_table, prediction_table
 from hearsay.cli.bench.latency import PICTURE, Bench
@@ -18,8 +19,7 @@ MIN_CHECKPOINTS_SHARE = 0.005
 PERIOD_TITLE = "From round to round, with evaluations and checkpoints"
 PREDICTION_NOTE = (
     "The link is lossless, and computing takes as long as on this host. Another codec also computes longer, "
-    "and each change may affect the loss. Overlap only as many steps as an exchange lasts on your devices, "
-    "and with DiLoCo also set aggregation.outer_momentum = 0.7."
+    "and each change may affect the loss. Overlap only as many steps as an exchange lasts on your devices."
 )
 
 
@@ -49,7 +49,8 @@ def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: 
     if record.link:
         heading = f"Predicted, not measured, for {record.link}"
         console.print()
-        console.print(Text(heading), prediction_table(record, ", ".join(varying), label))
+        high_momentum = [case for case, one in made.request.experiments.items() if has_high_momentum(one)]
+        console.print(Text(heading), prediction_table(record, ", ".join(varying), label, high_momentum))
         console.print(Text(PREDICTION_NOTE))
     lines = [f"figure: {made.folder / PICTURE}", f"data: {made.record_file}"]
     if made.interrupt.count:

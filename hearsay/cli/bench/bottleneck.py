@@ -8,6 +8,7 @@ from statistics import median
 from typing import NamedTuple
 
 from coordinator.results.summary.evaluation_cost import EVALUATE_LESS, longest_process_wall_s
+from coordinator.schedule.overlap import BETTER_MOMENTUM, has_high_momentum
 from hearsay.cli.bench.changes import changed
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Measurement, Times, middle
 from protocol.experiment.experiment import Experiment
@@ -147,7 +148,8 @@ def _diagnose(case: CaseRecord, experiment: Experiment, num_cores: int | None) -
     remedies = [_less_often(experiment)]
     if num_cores is None and not experiment.overlap_steps:  # only a real link leaves the processor idle
         override = f"aggregation.overlap_steps={experiment.training.nominal_local_steps}"
-        remedies.insert(0, _Remedy("set aggregation.overlap_steps to train meanwhile", override))
+        momentum = f", with {BETTER_MOMENTUM}" * has_high_momentum(experiment)
+        remedies.insert(0, _Remedy(f"set aggregation.overlap_steps to train meanwhile{momentum}", override))
     return _Diagnosis(f"waiting takes {takes}, for other devices and their messages", remedies)
 
 

@@ -1,6 +1,6 @@
 """The tables that say how long a run takes: on this host, and on the link of `--link`."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from math import isnan
 from statistics import median
 
@@ -8,7 +8,9 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
+from coordinator.schedule.overlap import BETTER_MOMENTUM
 from hearsay.cli.bench.bottleneck import channel_share, evaluation_share
+from hearsay.cli.bench.cases import Case
 from hearsay.cli.bench.prediction import OVERLAP
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Prediction, middle
 from hearsay.cli.bench.table import milliseconds
@@ -35,8 +37,13 @@ def period_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], st
     return table
 
 
-def prediction_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], str]) -> Table:
-    """Return the predicted period of each case, and below it those with other settings."""
+def prediction_table(
+    record: BenchRecord, key: str, label: Callable[[CaseRecord], str], high_momentum: Collection[Case] = ()
+) -> Table:
+    """Return the predicted period of each case, and below it those with other settings.
+
+    high_momentum: the cases that should also lower their outer momentum if they overlap.
+    """
     headers = ["period\n(ms)", "per step\n(ms)", "link", *_total_header(record)]
     table = plain_table([key], headers)
     for case in record.cases:
@@ -48,6 +55,8 @@ def prediction_table(record: BenchRecord, key: str, label: Callable[[CaseRecord]
                 repeats.setdefault(change, []).append(prediction)
         for found in repeats.values():
             override = found[-1].override
+            if override.startswith(OVERLAP) and case.case in high_momentum:
+                override += f"\n  {BETTER_MOMENTUM.replace(' ', '')}"
             period_s = median(one.period_wall_s for one in found)
             cells = [f"  {override}" if override else label(case) or "unchanged"]
             cells += [milliseconds(period_s), _per_step(case, period_s)]
