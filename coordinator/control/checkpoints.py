@@ -3,6 +3,11 @@
 from dataclasses import dataclass
 from math import ceil
 
+from coordinator.control.member import OutgoingMessage
+from coordinator.control.members import Members
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.workers import worker_size
+from protocol.wire.messages.from_coordinator import CheckpointEvery
 from protocol.wire.messages.from_device import Report
 
 FIRST_WALL_S = 10.0
@@ -20,6 +25,19 @@ class CheckpointSchedule:
     """Rounds between two checkpoints; 0: not known yet."""
     worker_size: int = 1
     """Devices that write their checkpoints one after the other."""
+
+    @classmethod
+    def of(cls, experiment: Experiment) -> "CheckpointSchedule":
+        """Return the schedule with which a run begins."""
+        every = experiment.checkpoint_every
+        return cls(every == "auto", 0 if every == "auto" else every, worker_size(experiment))
+
+    def announce(
+        self, report: Report, members: Members, *, run_wall_s: float, first_round: int
+    ) -> list[OutgoingMessage]:
+        """Tell all devices how often to write checkpoints, once that is known or has changed."""
+        every = self.receive(report, run_wall_s=run_wall_s, rounds=report.round + 1 - first_round)
+        return members.to_active(CheckpointEvery(rounds=every)) if every else []
 
     def receive(self, report: Report, *, run_wall_s: float, rounds: int) -> int:
         """Return, after a device's report, a new interval, 0 if it stays.

@@ -150,10 +150,9 @@ class Roster:
     def __post_init__(self) -> None:
         """Create the parts that share the members."""
         experiment, network = self.experiment, self.network
-        every = experiment.runtime.checkpoint_every
-        self._checkpoints = CheckpointSchedule(
-            every == "auto", 0 if every == "auto" else every, worker_size(experiment)
-        )
+        self._checkpoints = CheckpointSchedule.of(experiment)
+        self.first_round = self.resumes_at.rounds
+        """The round with which the devices begin."""
         self._scheduler = AllReduceScheduler(
             experiment, network, self.packet_errors, self.resumes_at.scheduled
         )
@@ -234,7 +233,10 @@ class Roster:
                     member.rounds
                 )
                 resets = self._reset_corrections() if is_unbalanced else []
-                return self._set_checkpoints(message, now_s) + resets + self._admit_waiting(now_s)
+                interval = self._checkpoints.announce(
+                    message, self.members, run_wall_s=now_s - self.started_s, first_round=self.first_round
+                )
+                return interval + resets + self._admit_waiting(now_s)
             case Working():
                 return self._slow.pass_on(message, self.members, now_s)
             case Waiting() | ModelPiece() | MeanMetrics():
@@ -402,14 +404,6 @@ class Roster:
         messages += [self._refuse(self.of(device), why) for device, why in self._data.refused.items()]
         self._data.refused.clear()
         return messages
-
-    def _set_checkpoints(self, report: Report, now_s: float) -> list[OutgoingMessage]:
-        """Tell all devices how often to write checkpoints, once that is known or has changed."""
-        done = report.round + 1 - self.resumes_at.rounds
-        every = self._checkpoints.receive(report, run_wall_s=now_s - self.started_s, rounds=done)
-        if not every:
-            return []
-        return self.members.to_active(CheckpointEvery(rounds=every))
 
     def member(self, peer: bytes) -> Member | None:
         """Return the device behind a peer of the control socket; None if it has not joined."""

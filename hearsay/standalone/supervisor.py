@@ -74,7 +74,7 @@ class Standalone:
     @property
     def checkpoint_every(self) -> int:
         """Rounds between two checkpoints; `auto` gives a power of two, so that most are common to all."""
-        every = self.welcome.experiment.runtime.checkpoint_every
+        every = self.welcome.experiment.checkpoint_every
         if every != "auto":
             return every
         return self._checkpoints.every and 1 << (self._checkpoints.every - 1).bit_length()

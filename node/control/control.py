@@ -318,7 +318,8 @@ class Control:
                     self._absent_since = self._clock()
                 runtime = answer.experiment.runtime
                 self.grace_s = min(START_GRACE_WALL_S, runtime.coordinator_grace_s)
-                self.checkpoint_every = 0 if runtime.checkpoint_every == "auto" else runtime.checkpoint_every
+                every = answer.experiment.checkpoint_every
+                self.checkpoint_every = 0 if every == "auto" else every
                 if runtime.keepalive_wall_s:
                     self._use_keepalive(runtime.keepalive_wall_s)
                 return answer

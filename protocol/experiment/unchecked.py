@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 from math import inf
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -190,6 +190,12 @@ class UncheckedExperiment(Section):
     def has_late_devices(self) -> bool:
         """Whether devices may join after the first round."""
         return self.start_devices < self.devices
+
+    @property
+    def checkpoint_every(self) -> int | Literal["auto"]:
+        """`runtime.checkpoint_every`; with privacy `auto` is 1, since a repeated round costs twice."""
+        every = self.runtime.checkpoint_every
+        return 1 if every == "auto" and self.privacy.is_on else every
 
     @property
     def may_use_gpus(self) -> bool:
