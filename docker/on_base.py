@@ -28,7 +28,7 @@ IMAGE = os.environ.get("BASE_IMAGE", "the base image")
 
 
 def release(version: str) -> tuple[int, ...]:
-    """Return major and minor version; NVIDIA's torch 2.6.0a0 counts as 2.6, although pip ranks it lower."""
+    """Return major and minor version."""
     return tuple(int(number) for number in re.findall(r"\d+", version)[:2])
 
 
@@ -40,6 +40,8 @@ def kept_version(name: str, oldest: str) -> str:
         return ""
     if release(found.version) < release(oldest):
         sys.exit(f"hearsay: {IMAGE} has {name} {found.version}; use a base image with {oldest} or newer")
+    if re.match(rf"{re.escape(oldest)}\.0\.?(a|b|rc|dev)", found.version):  # pip ranks it below the release
+        sys.exit(f"hearsay: {IMAGE} has the preview {name} {found.version}; use a newer base image")
     require_readable(Path(str(found.locate_file(""))))
     return found.version
 

@@ -3,7 +3,7 @@
 import os
 import re
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import TextIO
@@ -48,19 +48,24 @@ class HostPaths:
         """
 
         def translate(path: str) -> str:
-            for mounted, folder in self.mounts.items():
-                if PurePosixPath(path).is_relative_to(mounted):
-                    return str(folder / PurePosixPath(path).relative_to(mounted))
+            if in_mount := self._in_mount(path):
+                return in_mount
             on_host = self._on_host(PurePosixPath(path))
             return os.path.relpath(on_host, self._on_host(run_dir)) if on_host else path
 
         if self._knows(run_dir):
             _change_paths(run_dir / EXPERIMENT, translate)
 
-    def store_for_containers(self, run_dir: Path) -> None:
-        """Undo `store_for_host`, before a run is resumed; raises OSError or RunError."""
+    def store_for_containers(self, run_dir: Path, files: Iterable[Path] = ()) -> None:
+        """Undo `store_for_host`, before a run is resumed; raises OSError or RunError.
+
+        files: those of the experiment in the containers, which can see a mount under several paths.
+        """
+        in_mounts = {self._in_mount(str(file)): str(file) for file in files}
 
         def translate(path: str) -> str:
+            if path in in_mounts:
+                return in_mounts[path]
             if not path.startswith(".."):  # a copy in the run folder, or a model of the hub
                 return path
             on_host = PurePosixPath(os.path.normpath(f"{self._on_host(run_dir)}/{path}"))
@@ -71,6 +76,13 @@ class HostPaths:
 
         if self._knows(run_dir):
             _change_paths(run_dir / EXPERIMENT, translate)
+
+    def _in_mount(self, path: str) -> str:
+        """Return the host's name for a path in one of `mounts`; empty for any other path."""
+        for mounted, folder in self.mounts.items():
+            if PurePosixPath(path).is_relative_to(mounted):
+                return str(folder / PurePosixPath(path).relative_to(mounted))
+        return ""
 
     def _knows(self, run_dir: Path) -> bool:
         """Say whether the way from a run folder to the experiment's folder is known."""

@@ -35,6 +35,8 @@ class _Reference:
     """What the user calls it; the links of one folder share a name."""
     on_host: Path
     in_containers: Path
+    is_output: bool = False
+    """Whether an argument names an empty folder, or something in this folder that does not exist yet."""
 
 
 def with_outside_paths(experiment: Experiment, source: ComposeInput, words: Sequence[str]) -> ComposeInput:
@@ -114,7 +116,7 @@ def _entries(folder: Path) -> list[os.DirEntry[str]]:
 
 
 def _arguments(source: ComposeInput, words: Sequence[str]) -> Iterator[_Reference]:
-    """Yield the arguments that are paths of this host, or new names in one of its folders."""
+    """Yield the arguments that are paths of this host, or new paths in one of its folders."""
     if source.script is None:
         return
     working = Path(in_container(source.script.folder.resolve(), source))
@@ -126,11 +128,12 @@ def _arguments(source: ComposeInput, words: Sequence[str]) -> Iterator[_Referenc
         if value.startswith("/") and any(one.on_host(looked_for) for one in source.mounts):
             continue
         path = source.script.folder / value
-        if not os.path.exists(path):  # noqa: PTH110  # Path.exists raises for long names
+        is_output = not os.path.exists(path) or (path.is_dir() and not _entries(path))  # noqa: PTH110
+        while not os.path.exists(path):  # noqa: PTH110  # Path.exists raises for long names
             path = path.parent
             looked_for = looked_for.parent
-        if os.path.exists(path):  # noqa: PTH110
-            yield from _reference(f"the argument {value} leads", path.resolve(), looked_for)
+        found = _reference(f"the argument {value} leads", path.resolve(), looked_for)
+        yield from (replace(one, is_output=is_output) for one in found)
 
 
 def _settings(experiment: Experiment, source: ComposeInput) -> Iterator[_Reference]:
@@ -168,6 +171,8 @@ def _remedy(path: Path, reference: _Reference, mounts: Sequence[Mount]) -> str:
     if collision(Mount(reference.on_host, reference.in_containers), mounts):
         place = shlex.quote(f"{path}:/mnt/{path.name}")
         return f"add --mount {place} and use that path, since {reference.in_containers} is taken in them"
+    if reference.is_output:
+        return f"to write there, add --mount {shlex.quote(f'{path}:rw')}"
     return f"add --mount {shlex.quote(str(path))}"
 
 

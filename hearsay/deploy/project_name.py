@@ -1,13 +1,16 @@
 """The name of a Compose project. Starting a project replaces all containers that have its name."""
 
 import os
+import re
 from contextlib import suppress
 from hashlib import sha256
+from pathlib import Path
 
 import yaml
 
 from hearsay.deploy.compose_input import ComposeInput
 from protocol.experiment.experiment import Experiment
+from protocol.host.notes import note
 
 MAX_FILE_BYTES = 2**26
 """The file of 10,000 unequal devices is smaller."""
@@ -18,10 +21,22 @@ def project_name(experiment: Experiment, source: ComposeInput) -> str:
 
     With another name, `docker compose down` would no longer find the containers of the old file.
     """
-    if source.out and source.out.is_file() and source.out.stat().st_size <= MAX_FILE_BYTES:
-        with suppress(OSError, yaml.YAMLError):
-            document = yaml.safe_load(source.out.read_bytes())
+    folder = sha256(os.fsencode(source.base.resolve())).hexdigest()[:6]
+    kept = _name_in(source.out) if source.out else None
+    if kept is None:
+        return f"hearsay-{experiment.name.lower().replace('.', '-')}-{folder}"
+    if re.fullmatch(r"hearsay-.+-[0-9a-f]{6}", kept) and not kept.endswith(folder):
+        note(
+            f"warning: {source.out} keeps the project name {kept}, which is that of another folder; if this "
+            "is a copy, delete the file and render again"
+        )
+    return kept
+
+
+def _name_in(file: Path) -> str | None:
+    with suppress(OSError, ValueError, RecursionError, yaml.YAMLError):
+        if file.is_file() and file.stat().st_size <= MAX_FILE_BYTES:
+            document = yaml.safe_load(file.read_bytes())
             if isinstance(document, dict) and isinstance(document.get("name"), str):
                 return str(document["name"])
-    folder = sha256(os.fsencode(source.base.resolve())).hexdigest()[:6]
-    return f"hearsay-{experiment.name.lower().replace('.', '-')}-{folder}"
+    return None

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from hearsay.deploy.secret_files import find_secrets
+from hearsay.deploy.secret_files import find_secrets, is_secret
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
@@ -43,6 +43,10 @@ def parse_mounts(texts: Sequence[str], project: Path) -> tuple[Mount, ...]:
     mounts: list[Mount] = []
     for text in texts:
         mount = _parse(text, project)
+        if any((one.source, one.target) == (mount.source, mount.target) for one in mounts):
+            raise BadInput(
+                f"--mount {text}: collides with another mount of this folder; leave out one of them"
+            )
         if other := collision(mount, mounts):
             raise BadInput(
                 f"--mount {text}: {mount.target} collides with {other} in the containers; choose another "
@@ -61,6 +65,8 @@ def _parse(text: str, project: Path) -> Mount:
     if not os.path.exists(typed):  # noqa: PTH110  # Path.exists raises for long names
         raise BadInput(f"--mount {text}: there is no {typed}; correct the path, or create the folder")
     source = typed.resolve()
+    if is_secret(source):
+        raise BadInput(f"--mount {text}: every container would see the keys of invitations; leave it out")
     target = Path("/", os.path.normpath(rest[0]).lstrip("/")) if rest else _usual_target(typed, project)
     if rest and PROJECT in target.parents:  # Docker would create its mount point on the host, as root
         raise BadInput(

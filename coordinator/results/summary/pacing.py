@@ -1,6 +1,7 @@
 """Whether the host has kept up with a paced clock; if not, the wall-clock times of a run are too long."""
 
 from coordinator.results.history.history import History
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.runtime import MAX_LATE_SHARE
 from protocol.wire.messages.from_device import Stages
@@ -17,10 +18,10 @@ def missed_deadlines(run: History, experiment: Experiment) -> str:
     runtime = experiment.runtime
     if experiment.device.compute == "wall":
         late = _late_rounds(run, MAX_LATE_ROUNDS)
-        return late and (
-            f"{late}: this host simulates the channel more slowly than it runs; use more cores, fewer "
-            f"devices, or a runtime.time_scale above {runtime.time_scale:g}"
-        )
+        remedy = f"more cores, fewer devices, or a runtime.time_scale above {runtime.time_scale:g}"
+        if experiment.overlap_steps:
+            remedy = "more cores or fewer devices"
+        return late and f"{late}: this host simulates the channel more slowly than it runs; use {remedy}"
     missed = run.deadlines_missed
     # One deadline before each exchange and one at the end of the round; rounds with a schedule have no more.
     deadlines = (experiment.aggregation.gossip_steps + 1) * run.num_reports
@@ -60,7 +61,11 @@ def _late_rounds(run: History, max_share: float) -> str:
 def _advice_on_steps(run: History, experiment: Experiment) -> str:
     """Name `device.compute = "wall"` if the steps of a device have taken longer than the clock allowed."""
     runtime = experiment.runtime
-    if runtime.time_scale < 1:
+    settings = experiment.model_dump()
+    settings["device"]["compute"] = "wall"
+    try:
+        Experiment.model_validate(settings)
+    except (ValueError, BadInput):  # the advice would only lead to a refusal
         return ""
     slowest = max(
         run.devices, key=lambda one: one.stages_wall_s[_TRAIN] - runtime.time_scale * one.compute_air_s

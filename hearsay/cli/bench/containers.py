@@ -149,6 +149,7 @@ def run_in_containers(
             log.write_text(said.replace(_ERASE_LINE, ""), encoding="utf-8")
             last = _docker((*compose, "logs", "--no-log-prefix", "--tail", "1", "coordinator"), patient)
             reason = last.replace(_ERASE_LINE, "").strip().removeprefix("hearsay: ")
+            reason = reason.replace(" runs/", f" {place}/runs/")  # it is relative to the Compose file
             raise RunError(f"{error}{f' ({reason})' if reason else ''}; see {log}") from error
     finally:
         _docker((*compose, "down", "--volumes", "--timeout", "0"), patient)

@@ -138,6 +138,11 @@ def _check_wall_time(experiment: UncheckedExperiment) -> Iterator[str]:
             f"runtime.time_scale = {runtime.time_scale:g}: must be at least 1 with device.compute = wall, "
             "since steps cannot take less time than they really do"
         )
+    elif runtime.time_scale > 1 and experiment.overlap_steps:
+        yield (
+            f"runtime.time_scale = {runtime.time_scale:g}: must be 1 with device.compute = wall and "
+            "aggregation.overlap_steps, since steps cannot be slowed down during an exchange"
+        )
 
 
 def _check_fleet_changes(experiment: UncheckedExperiment) -> Iterator[str]:

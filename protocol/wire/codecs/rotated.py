@@ -128,8 +128,9 @@ class RotatedLayout(DifferenceLayout):
                 given = x[values]
                 np.subtract(given, memory[values][: len(given)], out=d.reshape(-1)[: len(given)])
                 d.reshape(-1)[len(given) :] = 0
-                rms = np.sqrt(squared_norms(d)) / np.float32(_SIDE)
-                scales[blocks] = _to_bfloat16(rms * np.float32(STEP_OVER_RMS[self.bits] / 32))
+                rms = np.sqrt(squared_norms(d)) / _SIDE
+                step = rms * np.float32(STEP_OVER_RMS[self.bits] / 32)
+                scales[blocks] = _to_bfloat16(np.asarray(step, dtype=np.float32))
                 d *= drawn[: len(d)]
                 _hadamard_(d, spare)  # 16 z
                 steps = _from_bfloat16(scales[blocks]) * np.float32(32 * _SIDE)

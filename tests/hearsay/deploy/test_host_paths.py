@@ -1,6 +1,7 @@
 """Output and stored experiments of a Compose run have the paths of the host."""
 
 import tomllib
+from pathlib import Path
 
 import pytest
 
@@ -61,3 +62,14 @@ def test_stored_paths_lead_to_the_files_on_the_host_and_back(tmp_path, monkeypat
     }
     HostPaths("./runs", folder).store_for_containers(file.parent)
     assert file.read_text() == stored
+
+
+def test_a_file_in_a_moved_mount_is_resumed_under_its_path_in_the_containers(tmp_path, monkeypatch):
+    monkeypatch.setattr(host_paths, "RUNS", str(tmp_path))
+    file = tmp_path / "experiment.toml"
+    file.write_text('[data]\nfile = "/disk/rows.csv"\n')
+    paths = HostPaths("./runs", ".", {"/disk": "/home/a/disk"})
+    paths.store_for_host(tmp_path)
+    assert tomllib.loads(file.read_text())["data"]["file"] == "/home/a/disk/rows.csv"
+    paths.store_for_containers(tmp_path, [Path("/disk/rows.csv")])
+    assert tomllib.loads(file.read_text())["data"]["file"] == "/disk/rows.csv"

@@ -129,6 +129,19 @@ def test_many_links_get_one_warning_and_one_mount(render, disk):
     assert len(binds(node)) == len(binds(render()[0]["node-0"])) + 2
 
 
+@pytest.mark.parametrize("name", ["a.invitations", "a.invitations/more", "device-0.invitation", "relay.key"])
+def test_invitations_cannot_be_mounted(render, disk, name):
+    (disk / name).mkdir(parents=True)
+    with pytest.raises(BadInput, match="keys of invitations"):
+        render(disk / name)
+
+
+@pytest.mark.parametrize("name", ["new", "new/deeper"])
+def test_an_output_outside_needs_a_writable_mount(render, disk, name):
+    [warning] = render(arguments=["--out", disk / name])[1]
+    assert f"--mount {disk}:rw" in warning
+
+
 def test_invitations_in_a_mount_stay_hidden(render, disk):
     (disk / "relay.key").write_text("secret")
     Path("key").symlink_to("../data/relay.key")
