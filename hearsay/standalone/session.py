@@ -15,6 +15,7 @@ from hearsay.standalone.supervisor import Standalone
 from node.connecting import Session
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import SiteFolder
+from node.host.site_lock import serving_run
 from node.site.gate import Gate, check_experiment
 from node.transport.zmq import create_context
 from protocol.data.schema import Schema
@@ -92,6 +93,7 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
     if is_fixed and experiment.data.kind == "table":
         welcome = welcome.model_copy(update={"start_schema": schema or fixed_schema(experiment)})
     with ExitStack() as stack:
+        stack.enter_context(serving_run(folder if place.is_site else None, welcome.run_id))
         log = stack.enter_context(SiteLog.open(folder, welcome, is_site=place.is_site))
         mesh = stack.enter_context(
             Mesh.open(

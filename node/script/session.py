@@ -14,6 +14,7 @@ from node.device_options import add_device_options, check_device_options, find_k
 from node.host.addresses import own_address
 from node.host.process_info import ProcessInfo, torchrun
 from node.host.site_folder import SiteFolder
+from node.host.site_lock import serving_run
 from node.host.site_progress import SiteProgress
 from node.transport.zmq import create_context
 from protocol.errors import BadInput
@@ -61,4 +62,5 @@ def with_coordinator(
         place = ProcessInfo(
             host, among, args.advertise, args.parts, args.port, folder and folder.absolute(), policy=policy
         )
-        yield session_of(control, welcome, context, place)
+        with serving_run(folder, welcome.run_id):
+            yield session_of(control, welcome, context, place)
