@@ -17,6 +17,7 @@ from node.peers.neighbours import Peers
 from node.radio.codecs.codec import Codec
 from node.radio.radio import RadioState
 from protocol.experiment.experiment import Experiment
+from protocol.host.notes import warn
 from protocol.link.budgets.step_rule import starts_epoch
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import DeviceStats
@@ -68,6 +69,9 @@ class Scheduled(Aggregator):
         """The latest round for which this process has asked for a schedule."""
         self._allreduce: Allreduce | None = None
         """Tree or ring of this epoch, even if broken: neighbours may still wait for this device's gossip."""
+        self._has_gossiped = False
+        self._may_differ = False
+        """Whether a round of gossip still keeps this model apart from the others."""
 
     def state_dict(self) -> State:
         """Return the schedule of this epoch, whether it is broken, and the state of the codec."""
@@ -102,7 +106,7 @@ class Scheduled(Aggregator):
 
     def begin_round(self, round_: int) -> None:
         """Before an epoch's first round, report the neighbours' SNRs and follow the new schedule."""
-        self.restart_round(round_)
+        self._codec.observe_start(self._x)
         if not round_ or not starts_epoch(self._aggregation, round_):
             return
         self._peers.end_waits(round_, self._radio.air_s, always=self._allreduce is not None)
@@ -113,7 +117,8 @@ class Scheduled(Aggregator):
         return self._loop.ask_for_schedule(Gains(round=round_, snr_db=self._radio.snrs_db(round_ - 1)))
 
     def restart_round(self, round_: int) -> None:
-        """Keep the model from which a compressed tree measures the change."""
+        """After an exact average, keep the model from which a compressed tree measures the change."""
+        self._may_differ = False
         self._codec.observe_start(self._x)
 
     def follow(self, schedule: Schedule | None) -> None:
@@ -146,6 +151,8 @@ class Scheduled(Aggregator):
         self._peers.leaves = is_last
         allreduce = self._allreduce
         if allreduce is None or allreduce.broken:
+            self._has_gossiped = True
+            self._may_differ = True
             return self.gossip.average(x, round_, stats, contributes=contributes, is_last=is_last)
         self._loop.pace()
         self._radio.reserve(allreduce.max_energy_j)
@@ -155,6 +162,9 @@ class Scheduled(Aggregator):
         self._loop.run(allreduce, allreduce.break_off)
         outcome = allreduce.settle_()
         self._loop.watch.lap("mix")
+        self._has_gossiped |= allreduce.broken
+        # An outer step starts from each device's own model and momentum, so a difference outlasts the gossip.
+        self._may_differ = self._has_gossiped if self._experiment.correction == "outer" else allreduce.broken
         if allreduce.broken and self._can_gossip(self.gossip.max_energy_j):
             gossiped = self.gossip.average(x, round_, stats, contributes=contributes, is_last=is_last)
             return gossiped._replace(averaged=outcome.averaged)
@@ -162,6 +172,12 @@ class Scheduled(Aggregator):
 
     def end(self, num_rounds: int, *, leaves: bool) -> None:
         """Tell neighbours, which may wait in the schedule, that this device sends nothing more."""
+        kind = self._aggregation.kind
+        if self._may_differ and kind != "auto" and not self._experiment.has_final_average:
+            warn(
+                f"the devices' models may differ, since gossip has replaced the {kind} in some rounds; "
+                "for one model, set aggregation.final_average = true"
+            )
         if self._schedule and self._asked_round < self._schedule.round == num_rounds:
             # Before an interruption, the device got its place and then left. If the run resumes at this
             # round, the epoch must be planned with the device again; later, the request has no effect.

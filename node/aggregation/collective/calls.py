@@ -161,10 +161,11 @@ class Collective:
             near = {end for edge in edges if not place.members.isdisjoint(edge) for end in edge}
             if beyond := self.reducer.place(self.device, 0).members - near:
                 self._has_warned = True
+                remedy = "set aggregation.final_average = true to keep finished ones in the run, or "
                 warn(
                     f"a common mean or model could not reach device {min(beyond)}, since the devices in "
-                    "between had finished or were lost; set aggregation.final_average = true to keep "
-                    "finished ones in the run, or use a denser graph"
+                    f"between had finished or were lost; {remedy * (not self.experiment.has_final_average)}"
+                    "use a denser graph"
                 )
             elif silent := self.reducer.silent - place.members:
                 self._has_warned = True
