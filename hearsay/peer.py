@@ -82,7 +82,7 @@ class Peer:
         """Number of finished rounds; a script that was restarted continues at that of its neighbours."""
         if self._rounds is None or self._is_preempted:
             return self._steps_alone // self._local_steps
-        return self._rounds.rounds_done
+        return self._rounds.round
 
     @property
     def trains(self) -> bool:
@@ -268,7 +268,7 @@ class Peer:
             except Terminated as during_close:
                 error = during_close
             if isinstance(error, Terminated):
-                self._continue_alone(self._rounds.rounds_done)
+                self._continue_alone(self._rounds.round)
 
     def _continue_alone(self, rounds_done: int) -> None:
         self._is_preempted = True

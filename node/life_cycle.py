@@ -11,12 +11,12 @@ For exit code 0, a site must have its model on its own disk, and an exchange nea
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
 from time import monotonic, time
-from typing import Any
+from typing import Any, Protocol
 
 from safetensors import SafetensorError
 
@@ -54,12 +54,22 @@ from protocol.host.status import StatusKeeper, own_status
 from protocol.link.channel import frame_layout
 from protocol.stored.site_models import Finished
 from protocol.wire.messages.from_coordinator import Start, Welcome
-from protocol.wire.messages.from_device import Done, Ready, Routes
+from protocol.wire.messages.from_device import Done, Ready, Routes, StoredRounds
 from protocol.wire.messages.validation import SiteVerdict
 from protocol.wire.training_metrics import recorded_name
 
 RETRY_FACTOR = 20
 """The pause after a failed write in units of its duration, so that a large model keeps no disk busy."""
+
+
+class Stored(Protocol):
+    """A model that an earlier process of the device has stored, and that may become the first model."""
+
+    def find(self, folder: Path | None) -> StoredRounds | None:
+        """Look for it in the device's own folder."""
+
+    def restore_(self) -> None:
+        """Load it, if there is one."""
 
 
 @dataclass(frozen=True)
@@ -208,13 +218,14 @@ def take_part(
     data: StoredData | None = None,
     weight: Callable[[Start], float] = lambda _: 1.0,
     heartbeats: Heartbeats | None = None,
+    stored: Stored | None = None,
     **announced: Any,  # noqa: ANN401  # Ready validates them
 ) -> Iterator[Participant]:
     """Send Ready, wait for the start, and yield the device once it is connected to its neighbours.
 
     agree: returns the experiment with what the start has decided. data: for a site folder. heartbeats: if the
     device sends heartbeats already. announced: the fields of Ready that only the caller knows.
-    weight: returns the factor by which the device scales its updates.
+    weight: returns the factor by which the device scales its updates. stored: that of a script.
     """
     control, welcome, experiment = session.supervisor, session.welcome, session.welcome.experiment
     apart = welcome.statistics_apart and needs_statistics_apart(experiment)
@@ -235,10 +246,13 @@ def take_part(
     status.folder = session.place.folder  # the default one is named after the run
     status.update(run_id=welcome.run_id, device=welcome.device, rounds=experiment.planned_rounds)
     status.update(state="waiting", detail="for the other sites")
-    with (
-        open_run_files(session.coordinator, welcome, session.place.folder, session.gate) as files,
-        get_ready(session, ready) as (transport, start),
-    ):
+    with ExitStack() as stack:
+        files = stack.enter_context(
+            open_run_files(session.coordinator, welcome, session.place.folder, session.gate)
+        )
+        if stored:
+            ready = ready.model_copy(update={"stored": stored.find(files.own_folder)})
+        transport, start = stack.enter_context(get_ready(session, ready))
         files.begin(data)
         if session.gate.record:
             exchange = {
@@ -255,11 +269,14 @@ def take_part(
 
         def take_first_model(membership: Membership) -> None:
             """Give all devices the weights of the source: a script may have drawn its own without a seed."""
+            if stored:
+                stored.restore_()
             if not start.handover or has_returned(start):
                 return
             with on_progress(heartbeats.advance):
-                if transport.broadcast_(model.whole(), heartbeats.advance):
-                    source = 0 if welcome.device else None
+                root = start.handover.root
+                if transport.broadcast_(model.whole(), heartbeats.advance, root):
+                    source = None if welcome.device == root else root
                 else:
                     is_source = start.handover.is_source
                     source = None if is_source else membership.receive_first_model_(model.whole())

@@ -16,6 +16,7 @@ HearsayError
 
 import difflib
 from collections.abc import Iterable
+from pathlib import Path
 
 EXIT_FAILED = 1
 EXIT_BAD_INPUT = 2
@@ -66,6 +67,9 @@ class RunError(HearsayError):
 
 class DevicesLost(RunError):
     """A run has lost devices without which no other can continue."""
+
+    folder: Path | None = None
+    """The run folder, once it is known that no restart follows."""
 
 
 class EndedAlone(HearsayError):

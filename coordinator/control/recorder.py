@@ -2,6 +2,7 @@
 
 import sys
 from contextlib import suppress
+from dataclasses import replace
 from time import monotonic
 from typing import Protocol
 
@@ -114,8 +115,10 @@ class Recorder:
         )
         point, data = self._folder.resumes_at, self._roster.data
         self._folder.begin(data)
-        if point.rounds:  # the log has it from the first start
+        self._num_printed = len(self._folder.history.device_warnings) if point.is_open else 0
+        if point.continues:  # the log has it from the first start
             self._view.show(started)
+            point = replace(point, rounds=self._roster.first_round)
             self.note(point.resumed(pids=started.pids, absent=started.absent))
             if self._launcher_warnings:
                 self.note(Warned(device=min(ready), warnings=self._launcher_warnings))
@@ -156,6 +159,10 @@ class Recorder:
 
     def report(self, report: Report, line: bytes, sample: bytes) -> bool:
         """Record a report; return whether it is new."""
+        if self._rounds is not None and self._folder.is_rewinding:
+            with suppress(OSError):  # the log then keeps the earlier rounds in place of the repeated ones
+                self._folder.continue_at(report.round)
+            self._begin_rounds()
         return self._rounds is not None and self._rounds.add(report, line, sample)
 
     def left(self, member: Member) -> None:

@@ -537,11 +537,13 @@ class Roster:
         """End the run: no device can continue without the server, or in lockstep without any lost one."""
         member.lost = loss
         self.changed.append(member)
-        return self._fail(f"device {member.device}: {loss}; {why} no device can continue without it")
+        failure = f"device {member.device}: {loss}; {why} no device can continue without it"
+        remedy = "; start this site again once the coordinator has run hearsay resume"
+        return self._fail(failure, remedy if self._data.spares_others else "")
 
-    def _fail(self, failure: str) -> list[OutgoingMessage]:
+    def _fail(self, failure: str, remedy_of_sites: str = "") -> list[OutgoingMessage]:
         self.failure, self.phase = failure, RunPhase.OVER
-        return self.members.to_active(Stop(failure=failure))
+        return self.members.to_active(Stop(failure=failure + remedy_of_sites))
 
     def _search_on(self, search: HangDetector, missed: Sequence[int], now_s: float) -> list[OutgoingMessage]:
         """Record the answer of a device that does not hang; the first answer also stops all other devices."""
@@ -753,6 +755,7 @@ class Roster:
             self._data.admit(device)
             start = self._starts.of(device, places.get(device), handover.resume_of(device))
             messages.append(OutgoingMessage(member.peer, start))
+            self.first_round = max(self.first_round, start.resume.rounds if start.resume else 0)
         for member in absent:
             messages += self._announce_death(member)
         return messages + (self._reset_corrections() if absent and self.resumes_at.rounds else [])

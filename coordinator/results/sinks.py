@@ -39,7 +39,15 @@ def check_sinks(experiment: Experiment) -> None:
 @contextmanager
 def open_sinks(folder: RunFolder) -> Iterator[None]:
     """Run the sinks of a run; failures are printed, and a sink that does not end in time is killed."""
-    sinks = [_Sink(folder, number) for number in range(len(folder.experiment.log.sinks))]
+    sinks: list[_Sink] = []
+
+    def start() -> None:
+        sinks.extend(_Sink(folder, number) for number in range(len(folder.experiment.log.sinks)))
+
+    if folder.is_rewinding:
+        folder.on_rewound = start
+    else:
+        start()
     try:
         yield
     except (BadInput, Interrupted):  # nothing is kept of such a run
@@ -62,7 +70,7 @@ class _Sink:
         self._reason = "it was killed"
         """Why the process failed, if it does not say so itself; empty: nothing is printed."""
         command = [sys.executable, "-P", "-m", "coordinator.results.sink"]
-        with (folder.logs / f"sink-{number}.log").open("wb") as log:
+        with (folder.logs / f"sink-{number}.log").open("ab") as log:
             self._process = subprocess.Popen(  # noqa: S603
                 [*command, str(folder.path), folder.run_id, str(number)],
                 stdin=subprocess.PIPE,

@@ -54,7 +54,7 @@ app.command(cls=WithRemedies, rich_help_panel=_RUN)(run)
 # Extra arguments are accepted, so that a script's command without `--` gets a helpful error.
 app.command(cls=WithScript, context_settings={"allow_extra_args": True}, rich_help_panel=_RUN)(launch)
 app.command(cls=WithScript, rich_help_panel=_RUN)(sweep)
-app.command(cls=WithRemedies, rich_help_panel=_RUN)(resume)
+app.command(cls=WithScript, rich_help_panel=_RUN)(resume)
 app.command(cls=WithRemedies, rich_help_panel=_RUN)(stop)
 app.command(cls=WithRemedies, rich_help_panel=_STUDY)(serve)
 app.command(cls=WithRemedies, rich_help_panel=_STUDY)(report)

@@ -1,5 +1,6 @@
 """What `hearsay run` adds in the coordinator's container, so that a Compose run ends like a local one."""
 
+import errno
 import json
 import os
 import sys
@@ -10,6 +11,7 @@ from typing import TextIO, cast
 
 from coordinator.launch.containers import ContainerDevices
 from coordinator.launch.launcher import ExternalLauncher
+from coordinator.launch.resuming import resume_in_containers
 from coordinator.launch.scripts.launcher import require_success
 from coordinator.launch.scripts.script_output import describe_end, last_lines, log_file
 from coordinator.results.folder.run_folder import LOGS, SUMMARY, has_run, is_unfinished
@@ -19,8 +21,9 @@ from hearsay.cli.html_report import write_html_report
 from hearsay.deploy.host_paths import HOST_FOLDER, HOST_MOUNTS, HOST_RUNS, HostPaths, TranslatedStream
 from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, require_current_file
 from hearsay.deploy.system_libraries import advice_on_library
-from protocol.errors import BadInput, HearsayError
+from protocol.errors import HearsayError
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.toml_file import files_read
 from protocol.host.storage.run_files import EXPERIMENT
 
 
@@ -49,6 +52,8 @@ class ComposeRun:
                 run._end(draws=draws)
                 if sys.exception() and (advice := advice_on_library(stderr.recent)):
                     sys.stderr.write(f"hearsay: {advice}\n")
+                elif sys.exception() and os.strerror(errno.EROFS) in stderr.recent:
+                    sys.stderr.write("hearsay: to write into another folder, render with --mount DIR:rw\n")
 
     def launcher(
         self, external: ExternalLauncher, experiment: Experiment, resumed: Path | None
@@ -57,10 +62,8 @@ class ComposeRun:
         require_current_file(experiment)
         self._has_script = experiment.has_script
         if resumed and has_run(resumed) and not is_written(resumed):
-            if experiment.has_script:
-                raise BadInput("--resume: scripts continue from their own checkpoints; leave it out")
             self._folder = resumed.resolve()
-            self._paths.store_for_containers(self._folder)
+            self._paths.store_for_containers(self._folder, files_read(experiment).values())
         self._devices = ContainerDevices(external, COORDINATOR_URL, Path(ALIVE).parent, self._begin)
         return self._devices
 
@@ -84,8 +87,7 @@ class ComposeRun:
         sys.stderr.write(
             f"hearsay: results go to {folder}; after Ctrl-C, `docker compose logs coordinator` shows them\n"
         )
-        if not self._has_script:
-            sys.stderr.write(f"hearsay: {_how_to_resume(folder)}\n")
+        sys.stderr.write(f"hearsay: {resume_in_containers(folder)}\n")
 
     def _end(self, *, draws: bool) -> None:
         """Leave a folder that is usable on the host, and show the errors of scripts last."""
@@ -97,12 +99,8 @@ class ComposeRun:
             with suppress(OSError, HearsayError):  # the disk is full, as the run has said
                 self._paths.store_for_host(folder)
         if self._devices and self._devices.interrupt.count:
+            # A run of scripts ends with this advice anyway.
             if folder and has_run(folder) and is_unfinished(folder) and not self._has_script:
-                sys.stderr.write(f"hearsay: {_how_to_resume(folder)}\n")
+                sys.stderr.write(f"hearsay: {resume_in_containers(folder)}\n")
         elif self._devices:
             sys.stderr.write("".join(self._devices.errors))
-
-
-def _how_to_resume(folder: Path) -> str:
-    """Return the hint with a relative path, which is the container's and must not be translated."""
-    return f'to resume in containers, add "--resume --out {folder.relative_to("/")}" to HEARSAY_ARGS'

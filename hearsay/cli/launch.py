@@ -9,7 +9,7 @@ import typer
 from hearsay.cli.exits import report_errors
 from hearsay.cli.options import AsJson, Figure, File, Overrides
 from hearsay.cli.results.serve import Port
-from hearsay.cli.run import Live, Out, print_outcome, serving_page
+from hearsay.cli.run import NEEDS_OUT, Live, Out, Resumes, print_outcome, serving_page
 from hearsay.cli.script_command import NEEDS_DASHES, command_after_dashes
 from hearsay.cli.usage import parse_baselines, script_command
 from protocol.errors import BadInput
@@ -41,6 +41,7 @@ def launch(
     as_json: AsJson = False,
     live: Live = False,
     port: Port = None,
+    resumes: Resumes = False,
 ) -> None:
     """Run your own training script, with one copy per device.
 
@@ -65,6 +66,8 @@ def launch(
         command = command_after_dashes(context)
         if command is None or context.args:
             raise BadInput(_explain_missing_dashes(file, context.args))
+        if resumes and out is None:
+            raise BadInput(NEEDS_OUT)
         experiment = load_for_script(file, overrides or ())
         baselines = parse_baselines(compare, file, overrides or (), command)
         launcher = ScriptLauncher(
@@ -83,9 +86,10 @@ def launch(
                 watch=lambda title, variant: LiveView(console, variant, title),
                 interrupt=interrupt,
                 launcher=launcher,
+                resumes=resumes,
                 draws=figure,
             )
-    print_outcome(console, interrupt, summary, out, as_json=as_json)
+    print_outcome(console, interrupt, summary, out, as_json=as_json, launcher=launcher)
     with report_errors(result_on_stdout=as_json):
         launcher.require_success()
 

@@ -1,5 +1,6 @@
 """Commands that take the command of a user's script after `--`."""
 
+import os
 import shlex
 from itertools import takewhile
 from pathlib import Path
@@ -59,8 +60,11 @@ class WithScript(WithRemedies):
 
 
 def _are_arguments(words: list[str]) -> bool:
-    """Say whether `--` only ends the options: an experiment file or the axes of a sweep follow."""
-    return bool(words) and (words[0].endswith(".toml") or all("=" in word for word in words))
+    """Say whether `--` only ends the options: an experiment, a run folder or a sweep's axes follow."""
+    if not words:
+        return False
+    is_folder = len(words) == 1 and os.path.isdir(words[0])  # noqa: PTH112  # Path raises for long names
+    return is_folder or words[0].endswith(".toml") or all("=" in word for word in words)
 
 
 def command_after_dashes(context: typer.Context) -> list[str] | None:

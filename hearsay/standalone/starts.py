@@ -75,6 +75,7 @@ class StartPlanner:
                 update={
                     "optimiser": one.optimiser,
                     "frozen_hash": one.frozen_hash,
+                    "stored": one.stored,
                     "num_samples": one.num_samples,
                 }
             )
@@ -110,4 +111,5 @@ class StartPlanner:
             spent_j=past.spent_j,
             anew=experiment.aggregation.kind != "none",
             joins=beginning.joins,
+            is_restart=past.num_processes > 0,
         )

@@ -146,6 +146,7 @@ class Standalone:
                 flops_per_sample=ready.flops_per_sample,
                 optimiser=ready.optimiser,
                 frozen_hash=ready.frozen_hash,
+                stored=ready.stored,
                 saved_rounds=self.past.saved_rounds,
                 network=blake2b(f"{welcome.run_id} {ready.network}".encode(), digest_size=8).hexdigest(),
             ),

@@ -30,14 +30,16 @@ from node.script.model import FlattenedGpuModel, ScriptModel, adopt
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import BiasHook, describe, has_bias, unwrap, with_wrappers
 from node.script.overlap import OverlappedRounds
+from node.script.overrun import Overrun
 from node.script.plain_torch import plain_torch
 from node.script.rest import Rest
 from node.script.rounds import ScriptRounds
 from node.script.shard_record import Position, shard_record
 from node.script.start_terms import start_terms, store_processor_
+from node.script.stored_model import StoredModel
 from node.script.weights import checked_size, device_weight
 from node.site.verdict import judge_script
-from protocol.errors import EXIT_CANNOT_JOIN, BadInput, EndedAlone, HearsayError, PolicyRefusal
+from protocol.errors import EXIT_CANNOT_JOIN, BadInput, EndedAlone, HearsayError, PolicyRefusal, RunError
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners
@@ -109,12 +111,14 @@ def _run_script(
         say(f"device {welcome.device} has {size:,} samples, the sum of num_samples over its ranks")
     position = Position(welcome.device, Sharding.of(experiment), all_ranks.rank, all_ranks.size)
     shard_record().confirm(position, may_be_whole=ranks is not None)
+    stored = StoredModel(welcome, model, can_continue=not place.has_read_experiment)
     life_cycle = take_part(
         replace(session, welcome=welcome),
         model,
         model.layout_hash,
         partial(_as_agreed, model=model, own=custom_optimiser, group=group),
         weight=weight,
+        stored=stored,
         num_samples=size,
         score=arguments.score,
         optimiser=custom_optimiser,
@@ -127,7 +131,9 @@ def _run_script(
             if group.size > 1 and place.folder:
                 _record_rank(place.folder, group, model)
             experiment, averager = participant.welcome.experiment, participant.averager
-            first_round = participant.resume()
+            start = participant.start
+            returns = has_returned(start)
+            first_round = stored.begin(averager, start.handover, participant.resume(), has_returned=returns)
             participant.find_routes(first_round)
             reporter = participant.create_reporter()
             terms = start_terms(session, model)
@@ -139,6 +145,7 @@ def _run_script(
         hook = _create_hook(experiment, model, optimisers, ranks)
         learned = model.roles.shared + model.roles.local
         rest = ranks.prepare_rest(learned) if ranks else Rest(model.local_module, optimisers, learned)
+        is_restart = returns and start.resume is not None and start.resume.is_restart
         steps = LocalSteps(
             experiment,
             averager,
@@ -147,10 +154,13 @@ def _run_script(
             hook=hook,
             rest=rest,
             costs=costs,
-            weight=weight(participant.start),
+            weight=weight(start),
+            may_drop=is_restart,
         )
         kind = OverlappedRounds if experiment.overlap_steps else ScriptRounds
         rounds = kind(experiment, averager, model, steps, reporter, checks, group, terminated)
+        rounds.stored = stored
+        rounds.overrun = Overrun(averager, steps) if is_restart else None
         if not place.is_site:  # a site stores its model once, with the final score
             rounds.save = partial(save_parameters, model, participant.welcome, participant.files)
         if not ranks:
@@ -158,7 +168,7 @@ def _run_script(
             stack.callback(rounds.first_step.remove)
         ending: BaseException | None = None
         try:
-            rounds.begin(first_round, has_returned=has_returned(participant.start), terms=terms)
+            rounds.begin(first_round, has_returned=returns, terms=terms)
             try:
                 yield rounds
             except SystemExit as error:
@@ -169,7 +179,7 @@ def _run_script(
             shard_record().end()
         except BaseException as error:
             if not isinstance(error, Leave | KeyboardInterrupt):
-                rounds.abandon()
+                rounds.abandon(is_interrupted=isinstance(error, RunError))
                 raise
             ending = error
         is_stopped = isinstance(ending, Leave | KeyboardInterrupt)
@@ -182,6 +192,8 @@ def _run_script(
         done = participant.finish(rounds.rounds_done, has_finished=not is_stopped, judge=judge)
     if not is_stopped:
         require_exchange(done, place.folder)
+        if not done.lacks_model:
+            stored.remove()
     if ending is not None:
         raise ending
 

@@ -21,6 +21,8 @@ from protocol.experiment.experiment import Experiment
 
 MAX_SKIPPED = 20
 """Successive losses that may be infinite or NaN while the parameters stay finite; more are a divergence."""
+MAX_COPY_BYTES = 2**30
+"""The largest model that is copied in each round only to undo its steps; a GPU may have no room for more."""
 
 
 class LocalSteps:
@@ -42,8 +44,12 @@ class LocalSteps:
         rest: Rest,
         costs: StepCosts,
         weight: float,
+        may_drop: bool = False,
     ) -> None:
-        """Follow a device whose updates are scaled by `weight`, as in `Trainer.local_sgd`."""
+        """Follow a device whose updates are scaled by `weight`, as in `Trainer.local_sgd`.
+
+        may_drop: whether `drop_` may be called.
+        """
         self._experiment = experiment
         self._averager = averager
         self._model = model
@@ -56,7 +62,10 @@ class LocalSteps:
         self._costs = costs
         self._timer = averager.timer
         self._weight = weight
-        self._needs_start = weight != 1 or _depends_on_start(experiment)
+        undoes = may_drop and model.x.nbytes <= MAX_COPY_BYTES
+        self._needs_start = weight != 1 or _depends_on_start(experiment) or undoes
+        self._planned: LocalWork | None = None
+        """The work that `drop_` has replaced by a rest."""
         self._own_start: torch.Tensor | None = None
         self._clock = processor_clock(experiment.device.compute)
         self._began_s = 0.0
@@ -115,7 +124,30 @@ class LocalSteps:
     def set_work(self, work: LocalWork) -> None:
         """Note that the averager has begun the round, from the model in x."""
         self._work = work
+        self._planned = None
         self.keep_start()
+
+    def drop_(self) -> None:
+        """Undo the steps of this round, and let the script rest until `take_up` or the next round."""
+        model = self._model
+        model.gather_(trained=False)
+        if self.start is None:
+            self._own_start = model.x.clone()
+        assert self.start is not None
+        model.revert_(self.start, trained=False)
+        model.scatter_()
+        self._checks.restart()
+        self._reset()
+        self._planned = self._planned or self._work
+        self._work = LocalWork(rests=True, num_steps=0, num_skipped_steps=0)
+        if self.trains:
+            self.prepare_steps()
+        self._trained_x = None
+
+    def take_up(self) -> None:
+        """After `drop_`, let the steps of this round count again."""
+        if self._planned and not self.number:
+            self.begin_round(self._planned)
 
     def use_bias(self, bias: torch.Tensor | None) -> None:
         """Add a vector to the gradients of the remaining steps of the round."""

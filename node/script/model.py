@@ -198,6 +198,20 @@ class ScriptModel(FlatModel):
         if self._constants():
             self.frozen = Frozen(self.module, self.roles.frozen)
 
+    def unshared_tensors(self) -> dict[str, torch.Tensor]:
+        """Return the tensors outside x that a new process would not build by itself."""
+        tensors = named_tensors(self.module)
+        return self._constants() | {name: tensors[name] for name in self.roles.local}
+
+    def restore_(self, x: torch.Tensor, unshared: Mapping[str, torch.Tensor]) -> None:
+        """Give the script a stored model; unshared: from `unshared_tensors`."""
+        self.x.detach().copy_(x)
+        tensors = named_tensors(self.module) | self.frozen.tensors()
+        for name, saved in unshared.items():
+            if name in tensors and tensors[name].shape == saved.shape:
+                tensors[name].detach().copy_(saved)
+        self.accept_whole_()
+
     def _constants(self) -> dict[str, torch.Tensor]:
         """Return the saved buffers that are not learned, and with `saves_frozen` the frozen weights."""
         saved = self._persistent()

@@ -64,10 +64,10 @@ class OverlappedRounds(ScriptRounds):
         self._break_off()
         super().end(is_stopped=is_stopped)
 
-    def abandon(self) -> None:
-        """End after an error of the script."""
+    def abandon(self, *, is_interrupted: bool = False) -> None:
+        """End after an error."""
         self._break_off()
-        super().abandon()
+        super().abandon(is_interrupted=is_interrupted)
 
     def state_dict(self) -> State:
         """Return the state, with an exchange that has ended but is not applied yet."""

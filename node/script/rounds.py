@@ -29,11 +29,13 @@ from node.script.local_steps import LocalSteps
 from node.script.long_waits import LongWaits
 from node.script.model import ScriptModel
 from node.script.opening import Opening
+from node.script.overrun import Overrun
 from node.script.plain_torch import plain_torch
 from node.script.reports import DelayedReports
 from node.script.saved_state import read_state, require_own_state, state_settings
 from node.script.snapshot import snapshot
 from node.script.start_terms import StartTerms
+from node.script.stored_model import StoredModel
 from node.transport.transport import PeerLost
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import server_assigns_work
@@ -103,6 +105,14 @@ class ScriptRounds:
         self.first_step: FirstStep | None = None
         """It calls `before_first_step`, unless several ranks have to do so together."""
         self.save: Callable[[], object] = tuple
+        self.stored: StoredModel | None = None
+        self.overrun: Overrun | None = None
+        """Only a restarted script has one."""
+
+    @property
+    def round(self) -> int:
+        """The rounds that the script's loop has ended."""
+        return self.rounds_done + (self.overrun.num_rounds if self.overrun else 0)
 
     def begin(self, round_: int, *, has_returned: bool, terms: StartTerms) -> None:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
@@ -144,7 +154,10 @@ class ScriptRounds:
             return False
         self._ranks.compare_replicas()
         with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
-            self._end_full_round()
+            if self.overrun and self.overrun.drop_steps():
+                self.overrun.num_rounds += 1
+            else:
+                self._end_full_round()
         return True
 
     def _after_step(self) -> None:
@@ -221,9 +234,15 @@ class ScriptRounds:
             self._ranks.compare_replicas()
         with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             self._calls.announce(Activity.COLLECTIVE)
+            self._drop_overrun()
             if self._steps.number:
                 self._end_steps()
             self._calls.call(Call.EXACT if exact else Call.AVERAGE)
+            self._steps.take_up()
+
+    def _drop_overrun(self) -> None:
+        if self.overrun and self._steps.number:
+            self.overrun.drop_steps()
 
     def mean(self, value: float) -> float:
         """Return the mean of a number over all devices."""
@@ -244,6 +263,8 @@ class ScriptRounds:
         with plain_torch():
             has_chosen = any(self.group.gather(any(self._checks.find_other_weights())))
         with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
+            if not has_chosen:
+                self._drop_overrun()
             stays = self._steps.number or aggregation.final_average or server_assigns_work(self._experiment)
             stays = stays or aggregation.is_secure  # sums wait for all devices
             self._calls.announce(Activity.COLLECTIVE if stays else Activity.FINISHED)
@@ -276,6 +297,8 @@ class ScriptRounds:
         """Send the last report, and tell the neighbours that this device leaves, unless all are stopped."""
         self._heartbeat_thread.stop()
         with plain_torch():
+            if is_stopped:
+                self._store()
             if is_training := self._scored_after is None:
                 self._check_final_model(is_stopped=is_stopped)
             self._reports.send()
@@ -292,9 +315,24 @@ class ScriptRounds:
             warn("the last losses were infinite or NaN; check the data, or lower the learning rate")
         self._model.gather_()
 
-    def abandon(self) -> None:
-        """End after an error of the script, of which the supervisor informs the neighbours."""
+    def _store(self) -> None:
+        """Store the model for a resume, without the steps of this round if a copy from before them exists."""
+        if self.stored and not self._is_stale and self._scored_after is None:
+            self.stored.save(self._averager, self.rounds_done, self._exchanged_x)
+
+    @property
+    def _exchanged_x(self) -> torch.Tensor:
+        return self._model.x if self._steps.start is None else self._steps.start
+
+    def abandon(self, *, is_interrupted: bool = False) -> None:
+        """End after an error, of which the supervisor informs the neighbours.
+
+        is_interrupted: whether the run has failed, and not the script.
+        """
         self._heartbeat_thread.stop()
+        if is_interrupted:
+            with plain_torch():
+                self._store()
         self._steps.stop()
         self._reports.send()
 
@@ -305,6 +343,9 @@ class ScriptRounds:
                 self._accept_loaded_weights()
         self._steps.interrupt()
         self._model.gather_()
+        if self.stored:
+            with plain_torch():
+                self.stored.note_own_checkpoint(self._averager, self.rounds_done, self._exchanged_x)
         return plain_state(self._state(), self._new_forms)
 
     def _state(self) -> State:
@@ -374,6 +415,8 @@ class ScriptRounds:
             else self._opening.begin_round(self.rounds_done)
         )
         self._is_stale = self._is_client and work.rests and self.rounds_done > 0
+        if self.stored and not self._is_stale:
+            self.stored.save_if_due(averager, self.rounds_done)
         return work
 
     def _open_with_downlink(self) -> LocalWork:
@@ -397,8 +440,10 @@ class ScriptRounds:
         averager.watch.lap("train")
         self._waits.begin(CALL_NAMES[call])
         with self._opening.postponed():
-            averager.radio.charge_wall_time()  # the steps so far belong to this round
+            if self._steps.number:  # they belong to the open round
+                averager.radio.charge_wall_time()
             with averager.radio.reopening(pending.tally) if pending else nullcontext():
+                averager.radio.charge_wall_time()
                 outcome = averager.collective.call(call, value, num_steps)
             if isinstance(outcome, Meeting) and (outcome.has_averaged or Call.MEAN in outcome.callers):
                 self._reports.add_call(has_new_model=outcome.has_averaged)
@@ -448,6 +493,8 @@ class ScriptRounds:
         trained = self._steps.summarise()
         self._reports.send()
         self._end_beginning()
+        if self.overrun:
+            self.overrun.num_rounds = 0
         learned = self._steps.finish_(self.rounds_done, trained)
         outcome = self._exchange(learned)
         self._update_script_model_()

@@ -85,9 +85,9 @@ class ProcessGroup:
             self._nccl.recv([tensor], peer, FRAME_TAG)
         return cast(dist.Work, self._nccl._end_coalescing())
 
-    def broadcast(self, tensor: torch.Tensor) -> dist.Work:
-        """Begin to copy a tensor of the host from rank 0 to all others."""
-        return cast(dist.Work, self._gloo.broadcast(tensor, 0))
+    def broadcast(self, tensor: torch.Tensor, root: int = 0) -> dist.Work:
+        """Begin to copy a tensor of the host from one rank to all others."""
+        return cast(dist.Work, self._gloo.broadcast(tensor, root))
 
     def cut_links(self) -> None:
         """Close all gloo links, so that other ranks stop waiting for this one: a timeout does that."""

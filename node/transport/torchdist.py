@@ -205,14 +205,14 @@ class TorchTransport(Transport):
         if self._device != CPU:
             self._start_nccl(self._group, neighbours)
 
-    def broadcast_(self, model: TensorBytes, attend: Callable[[], object]) -> bool:
-        """Overwrite a model with that of rank 0, with a deadline for each bucket; raises PeerLost."""
+    def broadcast_(self, model: TensorBytes, attend: Callable[[], object], root: int = 0) -> bool:
+        """Overwrite a model with that of one rank, with a deadline for each bucket; raises PeerLost."""
         others = set(range(self._experiment.devices)) - {self._rank}
         for bucket in range(model.num_buckets) if self._group else ():
             attend()
-            payload = np.empty(model.size_of(bucket), np.uint8) if self._rank else model.read(bucket)
-            self._complete(self._begin(others, partial(self._links.broadcast, _as_tensor(payload))))
-            if self._rank:
+            payload = model.read(bucket) if self._rank == root else np.empty(model.size_of(bucket), np.uint8)
+            self._complete(self._begin(others, partial(self._links.broadcast, _as_tensor(payload), root)))
+            if self._rank != root:
                 model.write_(bucket, payload)
         return True
 

@@ -79,8 +79,8 @@ class Transport(Protocol):
         """Wait for the routes of all links to other hosts, and return them; attend: is called meanwhile."""
         return {}
 
-    def broadcast_(self, model: TensorBytes, attend: Callable[[], object]) -> bool:
-        """Overwrite a model with that of device 0, calling `attend`; False if there is no broadcast."""
+    def broadcast_(self, model: TensorBytes, attend: Callable[[], object], root: int = 0) -> bool:
+        """Overwrite a model with that of device root, calling `attend`; False if there is no broadcast."""
         return False
 
     def allocate(self, num_bytes: int) -> SendBuffer:

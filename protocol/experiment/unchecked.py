@@ -91,8 +91,7 @@ class UncheckedExperiment(Section):
     def model_post_init(self, _context: object, /) -> None:
         """Give scripts an open end, and an evaluation no exchange, before settings are checked together."""
         if self.has_script:
-            runtime = self.runtime.model_copy(update={"checkpoint_every": 0})
-            self.__dict__.update(rounds=MAX_ROUNDS, runtime=runtime)  # the model is frozen
+            self.__dict__.update(rounds=MAX_ROUNDS)  # the model is frozen
         elif self.is_evaluation:
             self.__dict__.update(
                 {name: type(self).model_fields[name].default for name in _ONLY_FOR_TRAINING},

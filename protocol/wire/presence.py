@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field, NonNegativeInt, ValidationError
 from protocol.errors import FrameError
 from protocol.experiment.script_optimiser import ScriptOptimiser
 from protocol.wire.messages.base import Flops, Message
-from protocol.wire.messages.from_device import Ready
+from protocol.wire.messages.from_device import Ready, StoredRounds
 
 Counter: TypeAlias = Annotated[int, Field(ge=0, lt=2**31)]
 """Fits into a frame header, also after it was raised."""
@@ -37,7 +37,8 @@ class Starter(Message):
     flops_per_sample: Flops = 0.0
     optimiser: ScriptOptimiser | None = None
     frozen_hash: Annotated[str, Field(max_length=256)] = ""
-    """These two are those of a script's Ready."""
+    stored: StoredRounds | None = None
+    """These three are those of a script's Ready."""
     saved_rounds: Counter = 0
     """Rounds of its newest checkpoint."""
     network: Annotated[str, Field(max_length=256)] = ""

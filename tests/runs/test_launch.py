@@ -50,7 +50,7 @@ def test_a_late_script_is_awaited_and_one_that_fails_is_started_again(start, tmp
     assert "the end of device 1" not in stderr
     assert "the end of device 1" in (tmp_path / "run/logs/device-1.log").read_text()
     code, _, stderr = finish(start("resume", "run"))
-    assert (code, "own checkpoints" in stderr) == (2, True)
+    assert (code, "loops decide its length" in stderr) == (2, True)
 
 
 def test_ctrl_c_ends_the_scripts_and_keeps_the_results(start, tmp_path):

@@ -28,6 +28,17 @@ def test_steps_before_an_interruption_count(hold, hearsay, shell, small):
     assert summary["epsilon"] == max(summary["epsilon_per_device"]) > 0
 
 
+def test_an_interruption_repeats_at_most_one_round(hold, hearsay, shell, small):
+    hold.after(5)
+    run = hearsay(small, *PRIVATE)
+    run.wait_until(lambda: sum(report["round"] == 5 for report in run.events("report")) == 2)
+    end_session(run.process)
+    hold.release()
+    code, stdout, stderr = shell("resume", run.out, "--no-figure", "--json")
+    assert code == 0, stderr
+    assert max(json.loads(stdout)["private_steps_per_device"]) <= 2 * (12 + 1)
+
+
 def test_steps_before_a_death_count(hold, hearsay, small):
     """The device has no checkpoint, and its last reports die with it."""
     small.write_text(small.read_text() + '[[fault]]\nkind = "kill"\ndevices = [1]\nround = 4\n')

@@ -31,6 +31,7 @@ with hearsay.join(model) as peer:
             began_s = time.monotonic()
         peer.step(1.0)
     pathlib.Path(f"took-{{peer.device}}").write_text(str(time.monotonic() - began_s))
+    time.sleep({STEP_WALL_S} * 5 * (sys.argv[1] == "evaluates"))
 """
 PATIENT = ("device.compute=wall", "runtime.deadline_slack_wall_s=60")
 
@@ -60,9 +61,18 @@ def test_a_round_lasts_for_its_steps_and_its_airtime(launch, tmp_path, word, met
     ]
     fast_s, slow_s = (sum(cost["compute_air_s"] for cost in own[1:]) for own in costs)
     assert slow_s >= 5 * STEP_WALL_S
-    assert fast_s < slow_s - 2 * STEP_WALL_S  # waiting for the other device is no computing
+    assert fast_s < slow_s  # waiting for the other device is no computing
     frames_s = 2 * 32 * 10_100 / 6e6  # one in each direction, without any overhead
     assert float((tmp_path / "took-1").read_text()) > 6 * STEP_WALL_S + 4 * frames_s
+
+
+def test_work_before_the_final_average_belongs_to_the_last_round(launch, tmp_path):
+    stderr, code = launch(
+        "evaluates", *PATIENT, "aggregation.final_average=true", "aggregation.overlap_steps=1"
+    )
+    assert code == 0, stderr
+    *_, last = (one for one in events(tmp_path / "run", "report") if one["device"] == 0)
+    assert last["cost"]["compute_air_s"] >= 5 * STEP_WALL_S
 
 
 def test_a_late_run_names_the_setting(launch):

@@ -11,6 +11,7 @@ from math import inf
 from coordinator.results.log.event_log import has_log, read_lines
 from protocol.components.loader import code_hash
 from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
+from tests.simulation.interruptions import Records
 from tests.simulation.kernel import running
 from tests.simulation.plan import ALL, COORDINATOR
 from tests.simulation.system import simulation
@@ -28,6 +29,7 @@ class Fleet:
         self.substitutes = dict(self.truth.substitutes)
         self.substitutes[code_hash] = lambda parts: code_hash(parts) + "other" * self.is_copy()
         self.copies = []
+        self.records = Records(self)
         self.world = self.folder = None
         """The latter is the run folder."""
         self.processes = {}
@@ -88,6 +90,8 @@ class Fleet:
             name = target if target == COORDINATOR else f"device {target}"
             process = self.processes[target] = self.host(target).spawn(name, partial(self.program, target))
             process.on_exit.append(partial(self.on_exit, target, process))
+            if self.plan.is_interruption:
+                process.on_exit.append(self.records.look)
 
     def on_exit(self, target, process):
         """Do what a user or a service manager does when a process has ended."""
@@ -119,6 +123,12 @@ class Fleet:
             self.world.after(delay_s, act)
 
     def _on_round(self, round_):
+        if (
+            self.plan.is_interruption
+            and round_ >= 0
+            and any(not life.rounds for life in self.truth.lives[-1:])
+        ):
+            self.world.after(0, self.records.look)
         for fault in [one for one in self._waiting if one.round <= round_]:
             self._waiting.remove(fault)
             self.later(fault.delay_s, self._apply, fault)

@@ -46,7 +46,7 @@ class Plan:
 
     mode: str
     """local: `hearsay run` starts the devices. sites: they run `hearsay join`. scripts: sites that call
-    `hearsay.join`. standalone: sites without a coordinator."""
+    `hearsay.join`. standalone, standalone_scripts: both kinds of sites without a coordinator."""
     faults: tuple[Fault, ...] = ()
     settings: dict = field(default_factory=dict)
     """Merged into the sections of SMALL."""
@@ -57,10 +57,18 @@ class Plan:
     """Whether scripts make collective calls after every other round."""
     slow_s: dict[int, float] = field(default_factory=dict)
     """For some devices: their own mean in place of `step_s`. They send heartbeats meanwhile."""
+    is_interruption: bool = False
+    """Whether the invariants of interruptions.py apply; they allow for no damaged files or full disks."""
+
+    @property
+    def has_scripts(self):
+        return self.mode.endswith("scripts")
 
     @property
     def is_traced(self):
         """Whether tracers show exactly what was mixed; a lossy codec or a policy's bits add noise to them."""
+        if self.settings.get("aggregation", {}).get("overlap_steps"):  # its steps use an older model
+            return False
         return "kind" not in self.settings.get("codec", {}) and "policy" not in self.settings
 
     def experiment(self):

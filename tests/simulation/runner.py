@@ -3,14 +3,21 @@
 from contextlib import contextmanager
 from functools import partial
 
+from tests.simulation import interruptions
 from tests.simulation.calls import calls_agree
 from tests.simulation.coordinated import Local, Sites
 from tests.simulation.drawing import draw_coordinated, with_buckets, with_impatient_server, with_timed_rounds
 from tests.simulation.invariants import timed_rounds_end_early
-from tests.simulation.scripts import Scripts, draw_sites
+from tests.simulation.scripts import Scripts, StandaloneScripts, draw_sites
 from tests.simulation.standalone import Standalone, draw_standalone
 
-FLEETS = {"local": Local, "sites": Sites, "scripts": Scripts, "standalone": Standalone}
+FLEETS = {
+    "local": Local,
+    "sites": Sites,
+    "scripts": Scripts,
+    "standalone": Standalone,
+    "standalone_scripts": StandaloneScripts,
+}
 DRAW = (partial(draw_coordinated, mode="local"), draw_sites, draw_standalone)
 """Seeds use these in turn."""
 
@@ -29,6 +36,10 @@ def draw(seed, *, is_impatient=False):
 def simulate(plan):
     """Run a plan, check all invariants, and yield its fleet for further checks."""
     with FLEETS[plan.mode].run(plan) as fleet:
+        if plan.is_interruption:
+            interruptions.no_recorded_round_disappears(fleet)
+            interruptions.runs_continue_from_the_newest_model(fleet)
+            interruptions.survivors_agree(fleet)
         fleet.check()
         calls_agree(fleet)
         timed_rounds_end_early(fleet)

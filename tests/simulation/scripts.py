@@ -21,6 +21,7 @@ from tests.simulation.coordinated import Sites
 from tests.simulation.drawing import draw_coordinated
 from tests.simulation.kernel import running
 from tests.simulation.plan import SMALL, merged
+from tests.simulation.standalone import Standalone
 from tests.simulation.system import process
 
 
@@ -29,8 +30,8 @@ def _handle_sigterm(watch):
     signal.signal(signal.SIGTERM, lambda *_: watch.terminated.set())
 
 
-class Scripts(Sites):
-    """A restarted script has no checkpoint, and skips the rounds that the others have done."""
+class ScriptLoop:
+    """Turns sites into scripts. A restarted one has no checkpoint, and skips `peer.round` rounds."""
 
     def __init__(self, plan):
         super().__init__(plan)
@@ -44,7 +45,6 @@ class Scripts(Sites):
             source="",
         )
         self.substitutes |= {
-            run_script: lambda *arguments: self._admitted.add(process()) or run_script(*arguments),
             (atexit, "register"): lambda handler: self._at_exit[process()].append(handler),
             set_exit_code: sys.exit,
             (SigtermWatch, "start"): _handle_sigterm,
@@ -62,8 +62,9 @@ class Scripts(Sites):
         model, inputs = torch.nn.Linear(40, 3), torch.randn(8, 40, generator=generator)
         for parameter in model.parameters():
             torch.nn.init.normal_(parameter, std=0.1, generator=generator)
+        self.truth.clear_tracers_(model.weight)
         optimiser = torch.optim.SGD(model.parameters(), lr=0.05)
-        invitation = invitation_file(self.invitations, device)
+        invitation = self.invitation_of(device)
         with hearsay.join(model, optimiser, invitation, folder=self.site_folder(device)) as peer:
             while peer.round < self.experiment.rounds and not peer._is_preempted:
                 optimiser.zero_grad()
@@ -76,6 +77,24 @@ class Scripts(Sites):
                     peer.average(exact=peer.round % 4 == 0)
         if peer._is_preempted:
             sys.exit(128 + signal.SIGTERM)
+
+
+class Scripts(ScriptLoop, Sites):
+    """Scripts with a coordinator."""
+
+    def __init__(self, plan):
+        super().__init__(plan)
+        self.substitutes[run_script] = lambda *given: self._admitted.add(process()) or run_script(*given)
+
+    def invitation_of(self, device):
+        return invitation_file(self.invitations, device)
+
+
+class StandaloneScripts(ScriptLoop, Standalone):
+    """Scripts without a coordinator."""
+
+    def invitation_of(self, device):
+        return self.invitations[device]
 
 
 def draw_sites(seed):

@@ -41,6 +41,7 @@ class Standalone(Fleet):
         self.started = defaultdict(list)
         """All processes of each device."""
         self._started_s, self._ended_s = {}, {}
+        self.loaded = self.experiment
         self.substitutes |= {(os, "execv"): self._become_site}
 
     def prepare(self):
@@ -48,7 +49,7 @@ class Standalone(Fleet):
         self.folder = inviter.disk / "run"
         peers = [f"{device}={self.host(device).address}:7470" for device in self.devices]
         self.invitations = self.world.call(
-            inviter, lambda: invite_peers(inviter.disk / "invitations", self.experiment, peers, "")
+            inviter, lambda: invite_peers(inviter.disk / "invitations", self.loaded, peers, "")
         )
 
     def program(self, device, **options):
@@ -56,9 +57,12 @@ class Standalone(Fleet):
             self.started[device].append(running.thread.process)
             self._started_s[device] = self.world.now_s
         try:
-            return join(self.invitations[device], folder=self.site_folder(device), **options)
+            return self.join(device, **options)
         except typer.Exit as error:
             return error.exit_code
+
+    def join(self, device, **options):
+        return join(self.invitations[device], folder=self.site_folder(device), **options)
 
     def on_exit(self, device, process):
         self._ended_s[device] = self.world.now_s

@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.__main__ import main
-from tests.simulation.plan import COORDINATOR, Fault, Plan
+from tests.simulation.interruptions import draw_interruption
+from tests.simulation.invariants import finishers
+from tests.simulation.plan import ALL, COORDINATOR, Fault, Plan
 from tests.simulation.runner import draw, simulate
 from tests.simulation.system import simulation
 
@@ -61,3 +63,34 @@ def test_corrections_that_are_not_reset_after_a_death_fail_a_plan(monkeypatch, c
 def test_simulated_processes_get_no_real_socket_or_process(program):
     with simulation(0) as world, pytest.raises(AssertionError, match="has asked for a real"):
         world.call(world.host("192.0.2.1"), program)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_an_interrupted_run_keeps_its_rounds_and_continues_from_the_newest_model(seed):
+    with simulate(draw_interruption(seed)):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("name", "failure"),
+    [
+        ("coordinator.results.folder.run_folder.set_aside", "recorded rounds have disappeared"),
+        ("node.script.stored_model.StoredModel.save", "continues at round 0, and not at 4"),
+    ],
+)
+def test_the_invariants_of_interruptions_can_fail(monkeypatch, name, failure):
+    mode = "sites" if "set_aside" in name else "standalone_scripts"
+    plan = Plan(mode, (Fault("kill", ALL, 7, lasts_s=12),), {"devices": 2}, is_interruption=True)
+    monkeypatch.setattr(name, lambda *_: None)
+    with pytest.raises(AssertionError, match=failure), simulate(plan):
+        pass
+
+
+@pytest.mark.parametrize("final_average", [False, True])
+@pytest.mark.parametrize("mode", ["standalone_scripts", "sites"])
+def test_survivors_of_diloco_agree_or_say_that_they_do_not(mode, final_average):
+    outer = {"kind": "tree", "correction": "outer", "outer_momentum": 0.9, "final_average": final_average}
+    with simulate(Plan(mode, (Fault("terminate", 2, 4),), {"aggregation": outer})) as fleet:
+        first, second = (life.model for life in finishers(fleet).values())
+        assert (first == second).all() == final_average
+        assert ("models may differ" in str(fleet.summary.warnings)) != final_average

@@ -5,7 +5,7 @@ when it trains, and another one for each round. Only mixing can carry them into 
 """
 
 from dataclasses import dataclass, field
-from math import ceil
+from math import ceil, inf
 
 import numpy as np
 
@@ -49,6 +49,9 @@ class Life:
     """Position of a collective call -> its mean, and the model if it was an exact average."""
     model: np.ndarray | None = None
     """After its newest round."""
+    began_with: np.ndarray | None = None
+    """As `Round.newest`, before its first round."""
+    ended_s: float = inf
     has_finished: bool = False
     """Whether it has a model of the last round; a neighbour or a checkpoint may have provided that."""
 
@@ -88,21 +91,28 @@ class Truth:
         tracers = values[self._num_devices : self._num_tracers].reshape(self._num_devices, -1)
         return ((tracers != 0) * np.arange(1, self._num_rounds + 1)).max(axis=1) - 1
 
+    def clear_tracers_(self, tensor):
+        tensor.detach().numpy().reshape(-1)[: self._num_tracers] = 0
+
     def _create(self, control, welcome, *arguments, model, **options):
         assert len(model.x) > self._num_tracers, "raise data.num_features for so many devices and rounds"
-        model.x.detach().numpy()[: self._num_tracers] = 0
+        if not self._plan.has_scripts:  # these may have restored a model by now
+            self.clear_tracers_(model.x)
         averager, thread = (
             create_averager(control, welcome, *arguments, model=model, **options),
             running.thread,
         )
         life = self._lives[id(averager)] = Life(welcome.device, thread.process, averager, thread.world.now_s)
         self.lives.append(life)
+        thread.process.on_exit.append(lambda: setattr(life, "ended_s", thread.world.now_s))
         return averager
 
     def _begin_round(self, averager, round_):
         life = self._lives[id(averager)]
         self._on_round(round_)
         newest = self.newest(life.values)
+        if not life.rounds:
+            life.began_with = newest
         goes_on = _begin_round(averager, round_)
         self._before[id(averager)] = newest, life.values[: self._num_tracers].copy()
         return goes_on

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from math import inf
 
 from coordinator.control.member import Member, OutgoingMessage
+from coordinator.control.membership.late_joins import ABSENT
 from coordinator.control.start.reachability import find_address_changes
 from coordinator.control.start.start_messages import StartMessages
 from coordinator.results.folder.resume_point import after_faults
@@ -110,6 +111,7 @@ class Returns:
             spent_j=member.spent_j,
             anew=True,
             joins=True,
+            is_restart=member.lost != ABSENT,
         )
 
     def _find_donor(self, member: Member) -> Member | None:

@@ -1,11 +1,11 @@
 """What scripts must agree on before their first round: the optimiser, and the first model."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import networkx as nx
 
 from protocol.experiment.script_optimiser import ScriptOptimiser, common_optimiser
-from protocol.wire.messages.from_coordinator import FirstModel
+from protocol.wire.messages.from_coordinator import FirstModel, Resume
 from protocol.wire.messages.from_device import Ready
 
 
@@ -19,11 +19,31 @@ class ScriptStart:
         if scripts:
             self.optimiser = common_optimiser(one.optimiser for one in scripts.values() if one.optimiser)
         self._frozen_hashes = {ready.frozen_hash for ready in scripts.values()}
-        self._sources = {min(part) for part in nx.connected_components(graph.subgraph(scripts))}
+        self._stored = {device: ready.stored for device, ready in scripts.items() if ready.stored}
+        self._root = self._newest(scripts) if scripts else 0
+        self._sources: dict[int, int] = {}
+        for part in nx.connected_components(graph.subgraph(scripts)):
+            self._sources |= dict.fromkeys(part, self._newest(part))
+
+    def _newest(self, devices: Iterable[int]) -> int:
+        """Return the lowest device with the most stored rounds; so a server comes before its clients."""
+        return min(devices, key=lambda one: (-self._stored[one].rounds if one in self._stored else 0, one))
 
     def first_model(self, device: int) -> FirstModel | None:
-        """Return how a device gets its first model: that of the lowest device to which it has a path."""
+        """Return how a device gets its first model: the newest one among those to which it has a path."""
         if self.optimiser is None:
             return None
         common = min(self._frozen_hashes) if len(self._frozen_hashes) == 1 else None
-        return FirstModel(is_source=device in self._sources, frozen_hash=common)
+        source = self._sources.get(device)
+        stored = self._stored.get(source) if source is not None else None
+        if stored and any(one.has_own_checkpoints for one in self._stored.values()):
+            stored = stored.model_copy(update={"has_own_checkpoints": True})
+        return FirstModel(is_source=device == source, frozen_hash=common, root=self._root, stored=stored)
+
+    def resume(self, device: int) -> Resume | None:
+        """Return where a device continues; None if it begins with round 0."""
+        first = self.first_model(device)
+        if first is None or first.stored is None or first.stored.has_own_checkpoints:
+            return None
+        rounds = first.stored.rounds
+        return Resume(rounds=rounds, checkpoint="", faults_from=rounds + 1, anew=True)

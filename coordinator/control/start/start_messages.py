@@ -55,7 +55,7 @@ class StartMessages:
             correction_step=self.correction_step,
             flops_per_sample=self.flops_per_sample,
             rendezvous=first.address if first is not None and self.experiment.transport.in_step else "",
-            resume=resume,
+            resume=resume or self._scripts.resume(device),
             num_samples=sizes_of(self.experiment)
             or self._sizes_for_scripts
             or self._sizes_for_server(device)

@@ -19,7 +19,7 @@ from coordinator.launch.scripts.gpus import ScriptGpus, choose_gpus
 from coordinator.launch.scripts.process import LocalScript
 from coordinator.launch.scripts.script_processes import ScriptProcesses
 from coordinator.launch.scripts.user_environment import restored
-from coordinator.launch.scripts.user_script import EXAMPLE, UserScript
+from coordinator.launch.scripts.user_script import EXAMPLE, UserScript, read_record
 from coordinator.results.folder.run_folder import COMPARE
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
@@ -140,11 +140,20 @@ def places_of(device: int, run_dir: Path) -> dict[str, str]:
     return {"HEARSAY_OUT": str(out), "HEARSAY_COMPARE": run_dir.name if is_baseline else ""}
 
 
-def cannot_resume(folder: Path) -> BadInput:
-    """Return the error for a run of scripts that have ended."""
+def cannot_extend(folder: Path) -> BadInput:
+    """Return the error for more rounds of a run of scripts."""
     return BadInput(
-        f"{folder}: its devices were scripts, which keep their own checkpoints; start a new run with hearsay "
-        f"launch or docker compose up, in which they load these"
+        f"{folder}: its devices were scripts, whose loops decide its length; to train further, start a new "
+        "run in which they load their checkpoints"
+    )
+
+
+def needs_command(folder: Path) -> BadInput:
+    """Return the error for a resume of scripts without their command, which is never read from a folder."""
+    command = f"-- {shlex.join(record.command)}" if (record := read_record(folder)) else EXAMPLE
+    return BadInput(
+        f"{folder}: its devices were scripts; add their command, as in hearsay resume {folder} {command}, or "
+        "give --resume --out to the command that started the run"
     )
 
 

@@ -77,10 +77,7 @@ class UserScript:
 
     def has_made(self, run_dir: Path) -> bool:
         """Say whether a run was started by this command, with the same code and configuration."""
-        try:
-            return Record.model_validate_json((run_dir / RECORD).read_bytes()) == self.record()
-        except (OSError, ValidationError):
-            return False
+        return read_record(run_dir) == self.record()
 
     def sources(self) -> Iterator[tuple[str, Path]]:
         """Yield name and path of the script, the user's modules that it imports, and its configuration."""
@@ -96,6 +93,14 @@ class UserScript:
                 yield name, file
                 if file.suffix == ".py":
                     yield from ((f"{name}: {its}", one) for its, one in imported_files(file).items())
+
+
+def read_record(run_dir: Path) -> Record | None:
+    """Return the record of a run; None if no command of this host has started it."""
+    try:
+        return Record.model_validate_json((run_dir / RECORD).read_bytes())
+    except (OSError, ValidationError):
+        return None
 
 
 def with_loop(overrides: Sequence[str], script: UserScript | None) -> list[str]:

@@ -53,6 +53,13 @@ class ResumePoint:
     """The newest schedule."""
     wall_s: float = 0.0
     """Host seconds that the rounds took."""
+    is_open: bool = False
+    """Whether the devices choose the round, as scripts do by the models that they have stored."""
+
+    @property
+    def continues(self) -> bool:
+        """Whether the log goes on, instead of beginning anew."""
+        return self.rounds > 0 or self.is_open
 
     def resumed(self, *, pids: tuple[int, ...], absent: tuple[int, ...] = ()) -> Resumed:
         """Return the event that records a resume from here."""
@@ -67,6 +74,8 @@ class ResumePoint:
 
     def includes(self, event: Event) -> bool:
         """Say whether an event of the log remains: it belongs to a round that is not done again."""
+        if self.is_open:
+            return event.kind not in ("ended", "finished", "left")
         match event:
             case Report() | Consensus() | MeanEvaluated() | Scheduled():
                 return event.round < self.rounds
@@ -76,6 +85,11 @@ class ResumePoint:
                 return False
             case _:
                 return self.rounds > 0 and event.kind == "started"
+
+
+def is_of_round_from(event: Event, round_: int) -> bool:
+    """Say whether an event describes a round, and that is this one or a later one."""
+    return isinstance(event, Report | Consensus | MeanEvaluated) and event.round >= round_
 
 
 @dataclass
@@ -247,6 +261,8 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
     if its checkpoint is damaged and no older round can be used. It then takes the global model from a client,
     which is the only case in which a run with a server resets its corrections.
     """
+    if experiment.has_script:
+        return _point_of_scripts(events)
     saved, devices = find_checkpoints(folder), range(experiment.devices)
     logged = _Logged([0] * len(devices), [0] * len(devices))
     for event in events:
@@ -307,6 +323,22 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
         )
     returned = tuple(sorted(lost | absent))
     return ResumePoint(rounds, starts, returned, spent_j, scheduled, max(wall_s.values()))
+
+
+def _point_of_scripts(events: Iterable[Event]) -> ResumePoint:
+    attendance = Attendance()
+    wall_s = defaultdict[int, float](float)
+    for event in events:
+        attendance.add(event)
+        if isinstance(event, Report):
+            wall_s[event.device] += event.wall_s
+        elif isinstance(event, Thinned):
+            wall_s[event.device] += event.totals.wall_s
+    if not wall_s:
+        return ResumePoint(0)
+    return ResumePoint(
+        0, returned=tuple(sorted(attendance.missing)), wall_s=max(wall_s.values()), is_open=True
+    )
 
 
 def after_faults(experiment: Experiment, device: int, reported: int, *, died: bool) -> int:

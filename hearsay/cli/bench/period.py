@@ -79,7 +79,7 @@ def channel_wall_s(run: History, experiment: Experiment, rounds: int) -> float |
 def misses_checkpoints(experiment: Experiment, rounds: int) -> bool:
     """Return whether an experiment asks for checkpoints, but none falls into the rounds of its period."""
     every = experiment.runtime.checkpoint_every
-    if experiment.has_script or not (isinstance(every, int) and every):
+    if not (isinstance(every, int) and every):
         return False
     return not _frequency_ratio(every, range(WARMUP_ROUNDS, WARMUP_ROUNDS + rounds - 1))
 

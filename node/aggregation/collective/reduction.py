@@ -72,6 +72,8 @@ class Reducer:
         self._said_s = monotonic()
         self._heard: set[int] = set()
         self._results: dict[Position, Notice] = {}
+        self._followers: set[int] = set()
+        """Neighbours that this device has passed since the last reduction; they still wait in their call."""
         peers.on_notice = self._receive
 
     @property
@@ -86,6 +88,17 @@ class Reducer:
             return []
         arrived = {device for device, one in self._waiting.items() if one.position == self.position}
         return [device for device, bit in self._bits.items() if not (cut & bit or device in arrived)]
+
+    def have_neighbours_ended(self) -> bool:
+        """Say whether each neighbour has finished, or waits in a call that this device has not made."""
+        peers = self._peers
+        finished = peers.left.union(self._control.finished).intersection(self._bits)
+        lost = {device for device in self._bits if peers.is_gone(device)} - finished
+        self._followers -= lost
+        ended = finished | self._followers
+        if self.position.round != self.joined_round:  # else its script has skipped that call
+            ended |= {device for device, one in self._waiting.items() if one.position == self.position}
+        return bool(ended - lost) and ended | lost >= self._bits.keys()
 
     @property
     def furthest_position(self) -> Position:
@@ -194,6 +207,7 @@ class Reducer:
 
     def _conclude(self, result: Notice, sender: int | None) -> Notice:
         self.source, links = sender, self.place(self._peers.device, result.cut).links
+        self._followers.clear()
         self._peers.send_notice([device for device in links if device != sender], result)
         kept = list(self._results.values())[-MAX_RESULTS:]
         if _is_large(result):
@@ -236,6 +250,8 @@ class Reducer:
         round_ = asked.position.round
         if (answer := self._results.get(asked.position)) is None:
             status = Status.PASSED if self.joined_round < round_ < self.position.round else Status.ABSENT
+            if status is Status.PASSED:
+                self._followers.add(device)
             answer = Notice(
                 asked.position, status, self.activity if round_ >= self.active_since else Activity.TRAINING
             )

@@ -1,6 +1,6 @@
 """The whole model of a device, on the host of its first rank."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import torch
 from torch import nn
@@ -67,6 +67,13 @@ class HostModel(ScriptModel):
         super().accept_whole_()
         for name, tensor in self._constants().items():
             self._tensors.scatter(name, "", tensor)
+
+    def restore_(self, x: torch.Tensor, unshared: Mapping[str, torch.Tensor]) -> None:
+        """Give all ranks a stored model, with the tensors that stay on this device."""
+        super().restore_(x, unshared)
+        tensors = named_tensors(self.module)
+        for name in self.roles.local:
+            self._tensors.scatter(name, "", tensors[name].detach())
 
     def _stays_apart(self, name: str) -> bool:
         return super()._stays_apart(name) and name not in self._copies

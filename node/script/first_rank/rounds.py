@@ -52,7 +52,7 @@ class RankRounds:
         self.tensors = RankTensors(link, as_module(arguments.model), state)
         self.num_samples = None if arguments.num_samples is None else as_size(arguments.num_samples)
         """The training samples of this rank; after `meet`, the first rank has their sum."""
-        self.rounds_done = 0
+        self.round = 0
         self._steps_in_round = 0
         self.is_last_step_due = False
         """The first rank's clock decides, and all ranks learn that from the previous call."""
@@ -74,7 +74,7 @@ class RankRounds:
         own = [self.tensors.layout(), self.num_samples]
         if not self._link.is_first:
             with plain_torch():
-                info, self.rounds_done = self._link.follow(_JOIN, own, self._handlers)
+                info, self.round = self._link.follow(_JOIN, own, self._handlers)
             self.info = RunInfo.model_validate_json(info)
             position = Position(self.info.device, self.info.sharding, self.group.rank, self.group.size)
             shard_record().confirm(position, may_be_whole=True)
@@ -114,8 +114,8 @@ class RankRounds:
         """On the first rank, let the others return from `join`."""
         self._rounds = rounds
         self.info = info
-        self.rounds_done = rounds.rounds_done
-        self._link.end_call([info.model_dump_json(), rounds.rounds_done])
+        self.round = rounds.round
+        self._link.end_call([info.model_dump_json(), rounds.round])
 
     @contextmanager
     def training(self) -> Iterator[None]:
@@ -224,14 +224,14 @@ class RankRounds:
                 rounds = self._rounds
                 reply: list[Any] = [
                     result,
-                    rounds.rounds_done,
+                    rounds.round,
                     rounds.steps_in_round,
                     rounds.is_last_step_due,
                 ]
                 self._link.end_call(reply)
             else:
                 reply = self._link.follow(name, own, self._handlers)
-        result, self.rounds_done, self._steps_in_round, self.is_last_step_due = reply
+        result, self.round, self._steps_in_round, self.is_last_step_due = reply
         return result
 
     def _leave(self) -> None:

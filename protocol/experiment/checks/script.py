@@ -16,7 +16,6 @@ _REPLACED = {
     **dict.fromkeys(("data", "model", "task", "training", "validation"), _OWN),
     "budget": "Hearsay cannot limit the script's steps",
     "theory": "the bounds hold for the built-in trainer",
-    "runtime.checkpoint_every": "the script saves its own checkpoints",
 }
 """Setting or section that only the built-in trainer reads -> why a script has no use for it."""
 PARTITION_SETTINGS = ("partition", "dirichlet_alpha", "shards_per_device", "min_samples_per_device")

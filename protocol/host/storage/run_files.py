@@ -56,6 +56,11 @@ def checkpoint_file(run_dir: str | Path, device: int, rounds: int) -> Path:
     return Path(run_dir) / CHECKPOINTS / f"device-{device}-{rounds}.safetensors"
 
 
+def script_checkpoint_file(folder: Path, device: int) -> Path:
+    """Return the path of the one model that a device stores for its script."""
+    return folder / CHECKPOINTS / f"device-{device}-script.safetensors"
+
+
 def device_of_checkpoint(file: str) -> int:
     """Return the device of a `checkpoint_file`."""
     return int(Path(file).name.split("-")[1])

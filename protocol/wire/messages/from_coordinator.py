@@ -16,6 +16,7 @@ from protocol.radio.modulation import ROBUST
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.radio.replay import Replay
 from protocol.wire.messages.base import PROTOCOL_VERSION, Flops, Message, Working, describe_error
+from protocol.wire.messages.from_device import StoredRounds
 from protocol.wire.messages.mean_model import MeanModel, Receipt
 
 GpuAssignment: TypeAlias = NonNegativeInt | Literal["seen"] | None
@@ -201,6 +202,8 @@ class Resume(Message):
     """Neighbours to which this device sends its parameters before its first round."""
     anew: bool = False
     """Whether a device returns that was lost: all devices then begin anew with corrections and schedules."""
+    is_restart: bool = False
+    """Whether a device that joins had taken part before, and is not just late."""
 
 
 class CheckpointEvery(Message):
@@ -224,6 +227,10 @@ class FirstModel(Message):
     """Whether the device keeps its own model."""
     frozen_hash: str | None
     """Hash of the frozen weights that all devices have; None: they differ, and travel with the model."""
+    root: NonNegativeInt = 0
+    """The source where the transport broadcasts to all devices."""
+    stored: StoredRounds | None = None
+    """The source's model, if it continues an interrupted run."""
 
 
 class Start(Message):

@@ -97,6 +97,15 @@ class Score(Message):
         return min(values) if self.higher_is_better else max(values)
 
 
+class StoredRounds(Message):
+    """The model that an earlier process of a script has stored in the same run."""
+
+    rounds: Annotated[int, Field(ge=0, lt=2**31)]
+    air_s: Annotated[float, Field(ge=0, allow_inf_nan=False)]
+    has_own_checkpoints: bool
+    """Whether the script has saved the state of its peer; it then chooses the round by loading that."""
+
+
 class Ready(Message):
     """Device: data, model and sockets are ready; neighbours can connect to `address`."""
 
@@ -132,6 +141,7 @@ class Ready(Message):
     """Of device 0: results of custom components that the run does not use."""
     needs_parameters: bool = False
     """Whether the device has no model of `model.start_from`, and must get that of a neighbour."""
+    stored: StoredRounds | None = None
     optimiser: ScriptOptimiser | None = None
     """None unless the device is a user's script."""
     frozen_hash: str = ""

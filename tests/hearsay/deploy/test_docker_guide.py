@@ -13,6 +13,7 @@ from safetensors.numpy import load_file
 
 from protocol.stored.reading import stored_experiment
 from tests.support import ROOT
+from tests.support.counting import COUNTING_SCRIPT, assert_counted_each_round
 from tests.support.docker import BUILD_WALL_S, User, inspect, last_lines, why_no_engine, write_wheels_override
 from tests.support.runs import events, wait_until
 from tests.support.sites import write_sites, write_table
@@ -218,6 +219,21 @@ def write_wheel(folder, needs):
         wheel.writestr(f"{about}/RECORD", "")
 
 
+def survives_a_kill_of_all_containers(user):
+    (user.folder / "train.py").write_text(COUNTING_SCRIPT)
+    with (user.folder / "experiment.toml").open("a") as file:
+        file.write("runtime.checkpoint_every = 2\n")
+    before = set(user.folder.glob("runs/*/"))
+    up = user.follow_guide(UP)
+    wait_until(lambda: len(list(user.folder.glob("waits-*"))) == 2, up, wall_s=BUILD_WALL_S)
+    user.run("docker compose kill")
+    user.finish(up, AFTER_CTRL_C)
+    [folder] = set(user.folder.glob("runs/*/")) - before
+    output = user.finish(user.follow_guide(f'HEARSAY_ARGS="--resume --out runs/NAME" {UP}', folder.name))
+    assert "continues from the model that was stored after 4 rounds" in output
+    assert_counted_each_round(folder, 2)
+
+
 def test_script_with_hearsay_from_a_wheel(user):
     """It has its own package and DataLoader workers; it is interrupted, resumed, exported and broken."""
     [wheel] = WheelBuilder(str(ROOT)).build(directory=str(user.home), versions=["standard"])
@@ -249,6 +265,8 @@ def test_script_with_hearsay_from_a_wheel(user):
     weights = load_file(exported)["2.weight"]
     assert weights[1].sum() > weights[0].sum() + 1
     assert user.owns(user.folder)
+
+    survives_a_kill_of_all_containers(user)
 
     (user.folder / "train.py").write_text("import lab_texts\n")
     output = user.type(UP)

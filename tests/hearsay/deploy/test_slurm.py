@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import tomli_w
 
 from hearsay.deploy.slurm import render_slurm
 from protocol.errors import BadInput
+from tests.support.counting import COUNTING_NETWORK, COUNTING_SCRIPT, assert_counted_each_round
 from tests.support.rendering import ALIKE, SURVEY, experiment
 from tests.support.runs import SMALL, events, parameters, wait_until
 from tests.support.studies import TUNED, assert_same_sweep, run_ids, write_study
@@ -265,6 +267,32 @@ def test_time_limit(cluster, submit):
     assert cluster.wait_for_end(another) == "COMPLETED"
     assert "results" in cluster.output(another)  # of the finished run, which starts no device
     wait_until(lambda: not cluster.processes())
+
+
+@pytest.mark.engines
+@pytest.mark.release
+@pytest.mark.timeout(3 * JOB_WALL_S)
+@pytest.mark.parametrize(("name", "rounds"), [("TERM", 5), ("KILL", 4)])
+def test_scripts_survive_a_stop_of_the_whole_job(cluster, name, rounds):
+    """SIGTERM reaches coordinator and scripts together, as at a time limit; SIGKILL stands for a reboot."""
+    folder = cluster.folder / name
+    folder.mkdir()
+    (folder / "net.toml").write_text(COUNTING_NETWORK)
+    (folder / "train.py").write_text(COUNTING_SCRIPT)
+    launch = f"hearsay launch net.toml --out run --resume --no-figure -- {sys.executable} train.py"
+    (cluster.folder / "job.sh").write_text(f"#!/bin/sh\ncd {folder} && exec {launch}\n")
+    job = cluster.submit("--nodes=1")
+    wait_until(lambda: len(list(folder.glob("waits-*"))) == 2, wall_s=JOB_WALL_S)
+    for process in cluster.processes(SLURM_JOB_ID=job):
+        with suppress(psutil.Error):
+            process.send_signal(signal.Signals[f"SIG{name}"])
+    assert cluster.wait_for_end(job) != "COMPLETED"
+    wait_until(lambda: not cluster.processes(SLURM_JOB_ID=job))
+    cluster("scontrol", "requeue", job)
+    cluster("scontrol", "update", f"JobId={job}", "StartTime=now")
+    assert cluster.wait_for_end(job) == "COMPLETED", cluster.output(job)
+    assert f"stored after {rounds} rounds" in cluster.output(job)
+    assert_counted_each_round(folder / "run", 2)
 
 
 @pytest.mark.processes

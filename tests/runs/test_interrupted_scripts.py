@@ -1,0 +1,153 @@
+"""Runs of scripts that stop altogether and are continued, and a script that is restarted alone."""
+
+import json
+import re
+import signal
+import textwrap
+from contextlib import suppress
+
+import psutil
+import pytest
+from safetensors.numpy import load_file
+
+from tests.support import ROOT
+from tests.support.counting import COUNTING_NETWORK, COUNTING_SCRIPT, ROUNDS, assert_counted_each_round
+from tests.support.runs import RUN_WALL_S, end_session, events, wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.processes]
+LAUNCH = ("launch", "net.toml", "--no-figure", "--out", "run")
+
+
+@pytest.fixture
+def start(commands, forked_python, tmp_path):
+    """Return a function that starts a command of `hearsay` with train.py."""
+    (tmp_path / "net.toml").write_text(COUNTING_NETWORK)
+    (tmp_path / "train.py").write_text(COUNTING_SCRIPT)
+    started = []
+
+    def start(*arguments, script=("--", forked_python, "train.py")):
+        started.append(commands.start(*arguments, *script, cwd=tmp_path))
+        return started[-1]
+
+    yield start
+    for process in started:
+        end_session(process)
+
+
+def finish(process, code=0):
+    output = "".join(process.communicate(timeout=RUN_WALL_S))
+    assert process.returncode == code, output
+    return output
+
+
+def wait_for_round_five(process, folder):
+    wait_until(lambda: len(list(folder.glob("waits-*"))) == 2, process)
+    return events(folder / "run", "started")[0]["pids"]
+
+
+def kill(pids):
+    for pid in pids:
+        with suppress(psutil.NoSuchProcess):
+            psutil.Process(pid).kill()
+
+
+def test_ctrl_c_and_the_advice_that_it_prints(start, tmp_path):
+    process = start(*LAUNCH)
+    wait_for_round_five(process, tmp_path)
+    process.send_signal(signal.SIGINT)
+    assert re.search(r"hearsay resume \S*run -- .* train.py continues the run\n$", finish(process, 130))
+    log = (tmp_path / "run/events.jsonl").read_bytes()
+    assert "add their command" in finish(start("resume", "run", script=()), 2)
+    finish(start("resume", "run", "--no-figure", script=("--", "false")), 1)
+    assert (tmp_path / "run/events.jsonl").read_bytes().startswith(log)
+    assert "position in the data" in finish(start("resume", "run", "--no-figure"))
+    assert_counted_each_round(tmp_path / "run", 2)
+
+
+@pytest.mark.parametrize("setting", ["method=fedavg", "transport.kind=gloo"])
+def test_all_continue_after_a_loss_that_no_device_survives(start, tmp_path, setting):
+    (tmp_path / "waits-1").touch()
+    command = (*LAUNCH, "--resume", "--set", setting)
+    process = start(*command)
+    kill(wait_for_round_five(process, tmp_path)[:1])
+    assert "train.py continues the run" in finish(process, 1).splitlines()[-1]
+    assert re.search("stored after [45] rounds", finish(start(*command)))
+    # In gossip, the stored model has the steps of the round in which its device was stopped.
+    assert_counted_each_round(tmp_path / "run", 2, extra_steps="gloo" in setting)
+
+
+def test_a_new_launch_starts_anew(start, tmp_path):
+    process = start(*LAUNCH)
+    wait_for_round_five(process, tmp_path)
+    process.send_signal(signal.SIGTERM)
+    finish(process, 143)
+    assert "stored after" not in finish(start(*LAUNCH[:-1], "other"))
+    assert_counted_each_round(tmp_path / "other", 2)
+
+
+AROUND_THE_MANUAL = """\
+import threading, torch, hearsay
+from pathlib import Path
+model = torch.nn.Linear(1, 1, bias=False)
+torch.nn.init.zeros_(model.weight)
+optimiser = torch.optim.SGD(model.parameters(), lr=1.0)
+
+def train_one_epoch():
+    mark = Path(f"waits-{peer.device}")
+    for _ in range(3):
+        if peer.round == 5 and not mark.exists():
+            mark.touch()
+            threading.Event().wait()
+        model.weight.grad = -torch.ones(1, 1)
+        optimiser.step()
+        peer.step(1.0)
+
+"""
+
+
+def test_the_loop_of_the_manual_continues_from_its_own_checkpoint(start, tmp_path):
+    """Hearsay has stored round 4 or 5, and the script round 3."""
+    manual = (ROOT / "docs/scripts.md").read_text().partition("## Checkpoints")[2]
+    [loop] = (one for one in re.findall(r"```py\n(.*?)```", manual, re.DOTALL) if "train_one_epoch" in one)
+    (tmp_path / "train.py").write_text(AROUND_THE_MANUAL + textwrap.dedent(loop))
+    command = (*LAUNCH, "--resume", "--set", "aggregation.correction=none")
+    process = start(*command)
+    wait_for_round_five(process, tmp_path)
+    process.send_signal(signal.SIGTERM)
+    finish(process, 143)
+    finish(start(*command))
+    for device in range(2):
+        assert load_file(tmp_path / f"run/device-{device}.safetensors")["weight"].item() == 30
+        rounds = [one["round"] for one in events(tmp_path / "run", "report") if one["device"] == device]
+        assert rounds == list(range(30))
+
+
+REPEATS_ITS_LOOP = f"""\
+import os, pathlib, torch, hearsay
+model = torch.nn.Linear(1, 1, bias=False)
+torch.nn.init.zeros_(model.weight)
+crashed = pathlib.Path("crashed")
+with hearsay.join(model) as peer:
+    if peer.device and crashed.exists():
+        pathlib.Path("returned").touch()
+    for step in range({ROUNDS} * (1 + 4 * pathlib.Path("returned").exists())):
+        if step == 3 and peer.device and not crashed.exists():
+            crashed.touch()
+            os._exit(1)
+        while step == 5 and not pathlib.Path("returned").exists():
+            peer.step(1.0)
+        with torch.no_grad():
+            model.weight += 1
+        peer.step(1.0)
+    peer.average()
+"""
+
+
+def test_a_restarted_script_does_not_train_past_the_end_of_the_others(start, tmp_path):
+    """After its return it has 40 steps left, and its neighbour three."""
+    (tmp_path / "train.py").write_text(REPEATS_ITS_LOOP)
+    finish(start(*LAUNCH))
+    summary = json.loads((tmp_path / "run/summary.json").read_text())
+    assert "outlasted the loops of its neighbours" in str(summary["warnings"])
+    for file in tmp_path.glob("run/device-?.safetensors"):
+        assert 5 <= load_file(file)["weight"].item() <= ROUNDS + 2
