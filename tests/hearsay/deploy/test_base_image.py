@@ -7,6 +7,7 @@ Python and torch, set HEARSAY_TEST_BASE_PYTHON to a conda environment with them,
 import json
 import os
 import subprocess
+from importlib.metadata import version
 
 import pytest
 
@@ -18,7 +19,7 @@ pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_WALL_S)]
 WITH_WHEELS = """\
 ARG PIP_INDEX_URL
 RUN --mount=type=bind,from=given,target=/wheels python3 -m venv /opt/lab \\
-    && /opt/lab/bin/pip install --no-cache-dir --no-compile {source} torch numpy==1.26.4
+    && /opt/lab/bin/pip install --no-cache-dir --no-compile {source} torch=={torch} numpy==1.26.4
 ENV PATH=/opt/lab/bin:$PATH
 """
 WITH_CONDA = """\
@@ -92,7 +93,7 @@ def base_image(user):
     else:
         given = os.environ.get("PIP_FIND_LINKS")
         source = "--find-links /wheels" if given else "--extra-index-url https://download.pytorch.org/whl/cpu"
-        python = WITH_WHEELS.format(source=source)
+        python = WITH_WHEELS.format(source=source, torch=version("torch").partition("+")[0])
     build("lab-base:1", f"FROM scratch AS given\nFROM python:3.11-slim\n{python}{COMMON}", given)
     return "lab-base:1"
 
