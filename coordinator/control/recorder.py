@@ -12,6 +12,7 @@ from coordinator.results.folder.resume_point import find_planned_kill
 from coordinator.results.folder.round_log import RoundLog
 from coordinator.results.folder.run_folder import COMPARE, RunFolder
 from coordinator.results.folder.start_event import start_event, with_notes
+from coordinator.results.folder.superseded import SUPERSEDED
 from coordinator.results.log.events import (
     DataChanged,
     Died,
@@ -122,6 +123,11 @@ class Recorder:
             self.note(point.resumed(pids=started.pids, absent=started.absent))
             if self._launcher_warnings:
                 self.note(Warned(device=min(ready), warnings=self._launcher_warnings))
+            if point.is_open and not any(one.stored for one in ready.values()):
+                sys.stderr.write(
+                    "hearsay: no stored model is restored, so the scripts start from their own weights; the "
+                    f"earlier models stay in {self._folder.path / SUPERSEDED} until the run has finished\n"
+                )
         else:
             early = self._roster.new_data  # of devices that came between the agreement and the start
             warnings = (
@@ -160,8 +166,11 @@ class Recorder:
     def report(self, report: Report, line: bytes, sample: bytes) -> bool:
         """Record a report; return whether it is new."""
         if self._rounds is not None and self._folder.is_rewinding:
-            with suppress(OSError):  # the log then keeps the earlier rounds in place of the repeated ones
-                self._folder.continue_at(report.round)
+            try:  # devices without a path between them may continue at different rounds
+                self._folder.continue_at(max(report.round, self._roster.first_round))
+            except OSError as error:
+                lost = f"the log keeps the earlier results of repeated rounds ({error.strerror})"
+                self.note(Warned(device=report.device, warnings=(lost,)))
             self._begin_rounds()
         return self._rounds is not None and self._rounds.add(report, line, sample)
 

@@ -83,6 +83,8 @@ class ScriptRounds:
         )
         self._heartbeats = on_progress(averager.heartbeats.advance)
         self.rounds_done = 0
+        self._opened_round = -1
+        """The round whose start the local steps have kept; SIGTERM may come before the next one opens."""
         self._received: torch.Tensor | None = None
         """The model with which the device has joined a running run, until it has trained a round."""
         self._checks = checks
@@ -322,7 +324,8 @@ class ScriptRounds:
 
     @property
     def _exchanged_x(self) -> torch.Tensor:
-        return self._model.x if self._steps.start is None else self._steps.start
+        start = self._steps.start
+        return self._model.x if start is None or self._opened_round != self.rounds_done else start
 
     def abandon(self, *, is_interrupted: bool = False) -> None:
         """End after an error, of which the supervisor informs the neighbours.
@@ -417,6 +420,7 @@ class ScriptRounds:
         self._is_stale = self._is_client and work.rests and self.rounds_done > 0
         if self.stored and not self._is_stale:
             self.stored.save_if_due(averager, self.rounds_done)
+        self._opened_round = self.rounds_done
         return work
 
     def _open_with_downlink(self) -> LocalWork:

@@ -5,6 +5,7 @@ Each device keeps one file. At the next start, the one with the most rounds beco
 # See docs/decisions/0340-scripts-continue-from-the-newest-model.md
 
 from contextlib import suppress
+from math import sqrt
 from pathlib import Path
 
 import torch
@@ -19,6 +20,10 @@ from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import script_checkpoint_file
 from protocol.wire.messages.from_coordinator import FirstModel, Welcome
 from protocol.wire.messages.from_device import StoredRounds
+
+SAMPLE_SIZE = 4096
+MAX_CHECKPOINT_DISTANCE = 0.9
+"""From the stored model, relative to that of the run's first model."""
 
 
 class StoredModel:
@@ -35,6 +40,8 @@ class StoredModel:
         self._rounds = 0
         """Those of the last model that this process has stored or begun with."""
         self._has_own_checkpoints = False
+        self._first: torch.Tensor | None = None
+        """A sample of the model with which the run began."""
 
     def find(self, folder: Path | None) -> StoredRounds | None:
         """Read what an earlier process of this run has stored in the device's folder, and describe it."""
@@ -53,10 +60,25 @@ class StoredModel:
         if state["layout"] != self._model.layout_hash:
             warn(f"{self._file}: has a model with other tensors, so it is not restored")
             return None
+        if self._has_loaded_weights(state):
+            say("the script has loaded trained weights before join, so the stored model is not restored")
+            return None
         self._found = state
         self._has_own_checkpoints = state["has_own_checkpoints"]
         return StoredRounds(
             rounds=state["rounds"], air_s=state["air_s"], has_own_checkpoints=self._has_own_checkpoints
+        )
+
+    def _has_loaded_weights(self, state: State) -> bool:
+        """Say whether the script has joined with a checkpoint of this run.
+
+        That is clearly nearer to the stored model than the run's first model was. New weights are not,
+        whether they are seeded, random or pretrained; the margin covers chance in a small model.
+        """
+        stored = _sample(state["x"])
+        max_ratio = min(MAX_CHECKPOINT_DISTANCE, 1 - 4 / sqrt(len(stored)))
+        return bool(
+            torch.dist(_sample(self._model.x), stored) < max_ratio * torch.dist(state["first"], stored)
         )
 
     def restore_(self) -> None:
@@ -68,6 +90,7 @@ class StoredModel:
         """Continue from the stored state, and say what that includes; return the first round."""
         found = self._found
         self._found = None
+        self._first = found["first"] if found else _sample(self._model.x)
         aggregation = self._welcome.experiment.aggregation
         if found and not has_returned:
             averager.radio.catch_up(found["air_s"], found["spent_j"])
@@ -106,6 +129,7 @@ class StoredModel:
         if self._file:
             with suppress(OSError):
                 self._file.unlink()
+        self._file = None  # the script may still save its peer's state
 
     def _write(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
         if averager.secure:  # any other may show what this site has learned alone
@@ -120,6 +144,7 @@ class StoredModel:
             "spent_j": averager.radio.spent_j,
             "has_own_checkpoints": self._has_own_checkpoints,
             "x": x,
+            "first": self._first,
             "tensors": self._model.unshared_tensors(),
         }
         try:
@@ -133,11 +158,15 @@ class StoredModel:
         return True
 
 
+def _sample(x: torch.Tensor) -> torch.Tensor:
+    return x.detach()[:: 1 + len(x) // SAMPLE_SIZE].to(CPU, copy=True).contiguous()
+
+
 def _describe(device: int, stored: StoredRounds) -> str:
     line = f"device {device} continues from the model that was stored after {stored.rounds} rounds"
     if stored.has_own_checkpoints:
         return f"{line}; since the script saves the peer's state, peer.round is 0 until it loads that"
     return (
-        f"{line}, without the optimiser's state, corrections, or the position in the data; let the loop skip "
-        "peer.round rounds"
+        f"{line}, without the optimiser's state, corrections, or the position in the data; a loop of your "
+        "own should skip peer.round rounds"
     )

@@ -14,7 +14,9 @@ SPARE_EDGES = 4096
 MAX_NOTICE_BYTES = 4096
 """Size of a notice without a model, for any number of devices."""
 NO_VALUES = np.empty(0, dtype=np.uint8)
-_FIELDS = struct.Struct("<iBBB?Q")
+_FIELDS = struct.Struct("<iBBBBQ")
+_IS_MISSING = 1
+_OTHERS_TRAIN = 2
 
 
 class Position(NamedTuple):
@@ -64,23 +66,25 @@ class Notice(NamedTuple):
     values: Bytes = NO_VALUES
     model: Any = None
     """A float32 tensor that follows the values. It arrives as a part of them, unless it stays on the GPU."""
+    others_train: bool = False
+    """For a restarted receiver: whether the run goes on beyond the sender, although that waits."""
 
     def pack(self, tail: Bytes = NO_VALUES) -> Bytes:
         """Return the payload; round and bucket are in the header of its frame."""
         cut = self.cut.to_bytes(-(-self.cut.bit_length() // 64) * 8, "little")
-        fields = _FIELDS.pack(*self.position[1:3], self.status, self.activity, self.is_missing, len(cut))
+        flags = _IS_MISSING * self.is_missing | _OTHERS_TRAIN * self.others_train
+        fields = _FIELDS.pack(*self.position[1:3], self.status, self.activity, flags, len(cut))
         return np.concatenate((np.frombuffer(fields + cut, dtype=np.uint8), self.values, tail))
 
 
 def parse_notice(round_: int, payload: Bytes, bucket: int = 0) -> Notice:
     """Return the notice in a payload, without copying its values; raises FrameError."""
     try:
-        call, stage, status, activity, is_missing, cut_bytes = _FIELDS.unpack_from(payload.data)
+        call, stage, status, activity, flags, cut_bytes = _FIELDS.unpack_from(payload.data)
         head = Position(round_, call, stage, bucket), Status(status), Activity(activity)
     except (struct.error, ValueError) as error:
         raise FrameError("not a notice") from error
     if (end := _FIELDS.size + cut_bytes) > min(len(payload), MAX_NOTICE_BYTES):
         raise FrameError("not a notice")
-    return Notice(
-        *head, is_missing, int.from_bytes(payload[_FIELDS.size : end].data, "little"), payload[end:]
-    )
+    cut = int.from_bytes(payload[_FIELDS.size : end].data, "little")
+    return Notice(*head, bool(flags & _IS_MISSING), cut, payload[end:], None, bool(flags & _OTHERS_TRAIN))

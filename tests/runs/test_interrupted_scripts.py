@@ -60,7 +60,9 @@ def test_ctrl_c_and_the_advice_that_it_prints(start, tmp_path):
     assert "add their command" in finish(start("resume", "run", script=()), 2)
     finish(start("resume", "run", "--no-figure", script=("--", "false")), 1)
     assert (tmp_path / "run/events.jsonl").read_bytes().startswith(log)
-    assert "position in the data" in finish(start("resume", "run", "--no-figure"))
+    output = finish(start("resume", "run", "--no-figure"))
+    assert "position in the data" in output
+    assert "got SIGTERM" not in output  # that is in the log of the first process
     assert_counted_each_round(tmp_path / "run", 2)
 
 
@@ -151,3 +153,54 @@ def test_a_restarted_script_does_not_train_past_the_end_of_the_others(start, tmp
     assert "outlasted the loops of its neighbours" in str(summary["warnings"])
     for file in tmp_path.glob("run/device-?.safetensors"):
         assert 5 <= load_file(file)["weight"].item() <= ROUNDS + 2
+
+
+WITH_BASE_STATION = """\
+import os, pathlib, torch, hearsay
+model = torch.nn.Linear(2, 1, bias=False)
+torch.nn.init.zeros_(model.weight)
+crashed, done = pathlib.Path("crashed"), pathlib.Path("done")
+with hearsay.join(model) as peer:
+    last_round = peer.round + 10 if crashed.exists() else None
+    while peer.device and not done.exists():
+        if peer.round == 3 and peer.device == 2 and not crashed.exists():
+            crashed.touch()
+            os._exit(1)
+        with torch.no_grad():
+            model.weight[0, peer.device - 1] += 1
+        peer.step(1.0)
+        if peer.round == last_round:
+            done.touch()
+    peer.average()
+"""
+
+
+def test_a_restarted_client_of_a_base_station_trains_on(start, tmp_path):
+    (tmp_path / "train.py").write_text(WITH_BASE_STATION)
+    finish(start(*LAUNCH, "--set=devices=3", "--set=method=fedavg", "--set=aggregation.server_trains=false"))
+    assert "outlasted" not in (tmp_path / "run/summary.json").read_text()
+    assert load_file(tmp_path / "run/device-0.safetensors")["weight"][0, 1] > 4  # it was 1.5 at the crash
+
+
+def test_with_overlap_the_stored_model_is_that_of_its_round(start, tmp_path):
+    command = (*LAUNCH, "--resume", "--set=training.local_steps=4", "--set=aggregation.overlap_steps=3")
+    process = start(*command)
+    wait_for_round_five(process, tmp_path)
+    process.send_signal(signal.SIGTERM)
+    finish(process, 143)
+    finish(start(*command))
+    assert load_file(tmp_path / "run/device-0.safetensors")["weight"].item() == 4 * ROUNDS
+
+
+def test_a_resume_without_a_stored_model_keeps_the_earlier_ones(start, tmp_path):
+    command = (*LAUNCH, "--resume", "--set=runtime.checkpoint_every=0")
+    for round_ in (5, 0, 0):
+        (tmp_path / "train.py").write_text(COUNTING_SCRIPT.replace("round == 5", f"round == {round_}"))
+        process = start(*command)
+        wait_for_round_five(process, tmp_path)
+        process.send_signal(signal.SIGTERM)
+        assert ("no stored model is restored" in finish(process, 143)) == (round_ == 0)
+        for mark in tmp_path.glob("waits-*"):
+            mark.unlink()
+    [kept] = tmp_path.glob("run/superseded/*/device-0.safetensors")
+    assert load_file(kept)["weight"].item() == 5

@@ -1,6 +1,7 @@
 """Plans in which all devices stop, or the server does, and what must hold when the run is continued."""
 
 from dataclasses import replace
+from math import inf
 from random import Random
 
 from coordinator.results.log.event_log import has_log, read_events
@@ -90,13 +91,18 @@ def runs_continue_from_the_newest_model(fleet):
     """After a stop of all, no device starts earlier than the stored models allow."""
     every = fleet.experiment.runtime.checkpoint_every
     lives = [life for life in fleet.truth.lives if life.rounds]
+    uploads_until_s = inf
+    if fleet.plan.mode == "sites":  # a resume uses the checkpoints that have reached the coordinator
+        uploads_until_s = min((at_s for at_s, one in fleet.applied if one.target == COORDINATOR), default=inf)
     for life in lives:
         earlier = [one for one in lives if one.began_s < life.began_s - 1]
         if not earlier or any(one.ended_s > life.began_s for one in earlier):
             continue
         stored = dict.fromkeys((one.device for one in earlier), 0)
         for one in earlier:
-            rounds = [round_ for round_ in one.rounds if round_ % every == 0]
+            rounds = [
+                r for r, done in one.rounds.items() if r % every == 0 and done.ended_s < uploads_until_s
+            ]
             if fleet.plan.has_scripts and one.process.exit_code > 0 and one.process in fleet.struck:
                 rounds.append(max(one.rounds))  # at SIGTERM; the exchange of that round may not have counted
             stored[one.device] = max([stored[one.device], *rounds])

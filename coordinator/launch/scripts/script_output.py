@@ -16,11 +16,13 @@ NUM_LAST_LINES = 12
 
 
 class Echo:
-    """Copies the lines of a growing file to a stream, without waiting for the stream's reader."""
+    """Copies the new lines of a growing file to a stream, without waiting for the stream's reader."""
 
     def __init__(self, file: Path, skips: Callable[[str], bool]) -> None:
         self._file, self._skips = file, skips
         self._position = 0
+        with suppress(OSError):  # a resumed run has the output of its earlier scripts
+            self._position = file.stat().st_size
         self._begun = b""
         """A line that has no end yet."""
         self._lines: list[bytes] = []

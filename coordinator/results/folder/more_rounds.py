@@ -16,6 +16,7 @@ from coordinator.results.folder.run_folder import (
     start_from_hint,
     write_whole,
 )
+from coordinator.results.folder.superseded import remove_superseded, set_results_aside
 from coordinator.results.log.event_log import EventLog, drop_events, is_written, read_events
 from coordinator.results.log.events import Ended, Event, Left, Resumed
 from protocol.errors import BadInput, HearsayError
@@ -44,9 +45,7 @@ def more_rounds(path: Path, rounds: int) -> Iterator[None]:
     try:
         files = (path / EXPERIMENT, path / SUMMARY)
         texts = {file: file.read_text(encoding="utf-8") for file in files if file.exists()}
-        # In this order, a run whose coordinator is killed here never passes for the finished longer one.
-        (path / SUMMARY).unlink(missing_ok=True)
-        drop_events(path, lambda event: not _is_end(event))
+        _reopen(path, ran.rounds)
     except OSError as error:
         raise BadInput(f"{path}: cannot be written ({error.strerror})") from error
     comments = takewhile(lambda line: line.startswith("#"), texts[path / EXPERIMENT].splitlines(True))
@@ -59,6 +58,19 @@ def more_rounds(path: Path, rounds: int) -> Iterator[None]:
         ends = [mark for mark in marks if _is_end(mark)]
         if not is_written(path) and _marks(path) + ends == marks:
             _restore(path, texts, ends)
+        raise
+
+
+def _reopen(path: Path, num_rounds: int) -> None:
+    """Take the end out of a run, and set the results of a finished one aside; raises OSError."""
+    kept = set_results_aside(path, num_rounds) if has_finished(path) else None
+    # In this order, a run whose coordinator is killed here never passes for the finished longer one.
+    (path / SUMMARY).unlink(missing_ok=True)
+    try:
+        drop_events(path, lambda event: not _is_end(event))
+    except OSError:
+        if kept and (kept / SUMMARY).exists():
+            (kept / SUMMARY).replace(path / SUMMARY)  # this needs no space
         raise
 
 
@@ -113,6 +125,7 @@ def _restore(path: Path, texts: dict[Path, str], ends: list[Event]) -> None:
         with EventLog.create(path, stored_experiment(path).log) as log:
             for event in [*(end for end in ends if isinstance(end, Left)), ends[-1]]:
                 log.append(event)
+        remove_superseded(path)
 
 
 def _check(path: Path, ran: Experiment, rounds: int) -> None:

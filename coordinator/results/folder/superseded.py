@@ -14,15 +14,25 @@ SUPERSEDED = "superseded"
 _RESULTS = ("device-*.safetensors", "personal-*.safetensors", "summary.json")
 
 
-def set_aside(folder: Path, events: Iterable[Event], num_rounds: int) -> None:
-    """Store events that the log is about to lose, with the present results; raises OSError."""
+def set_results_aside(folder: Path, num_rounds: int) -> Path:
+    """Keep the models and the summary of a run with so many rounds, and return where; raises OSError.
+
+    Those that are there already stay, since an attempt without a new round may have stored worse ones.
+    """
     place = folder / SUPERSEDED / f"after-{num_rounds}-rounds"
     place.mkdir(parents=True, exist_ok=True)
+    for file in (one for pattern in _RESULTS for one in folder.glob(pattern)):
+        if not (place / file.name).exists():
+            with atomic_file(place / file.name) as draft:
+                _link_or_copy(file, draft)
+    return place
+
+
+def set_aside(folder: Path, events: Iterable[Event], num_rounds: int) -> None:
+    """Store events that the log is about to lose, with the present results; raises OSError."""
+    place = set_results_aside(folder, num_rounds)
     with atomic_file(place / EVENTS, flushed=True) as draft, draft.open("w", encoding="utf-8") as lines:
         lines.writelines(f"{event.model_dump_json()}\n" for event in events)
-    for file in (one for pattern in _RESULTS for one in folder.glob(pattern)):
-        with atomic_file(place / file.name) as draft:
-            _link_or_copy(file, draft)
     for earlier in place.parent.glob("after-*-rounds"):
         rounds = earlier.name.split("-")[1]
         if rounds.isdecimal() and int(rounds) < num_rounds:  # all its rounds have been repeated

@@ -46,7 +46,10 @@ def choose_devices(run_dir: Path, device: int | str) -> int | dict[int, int]:
     honest = averaged_devices(experiment)
     saved = [one for one in honest if (run_dir / parameters_file(one)).is_file()]
     if not saved:
-        raise BadInput(f"{run_dir}: has no parameters of any device; the run is in progress or has failed")
+        raise BadInput(
+            f"{run_dir}: has no parameters of any device; the run is in progress or has failed, and then "
+            "hearsay resume may continue it"
+        )
     if len(saved) < len(honest):
         note(f"warning: {run_dir}: the mean is that of the {len(saved)} devices that saved a model")
     return _weights(run_dir, experiment, saved)

@@ -74,6 +74,8 @@ class Reducer:
         self._results: dict[Position, Notice] = {}
         self._followers: set[int] = set()
         """Neighbours that this device has passed since the last reduction; they still wait in their call."""
+        self._driven: set[int] = set()
+        """Waiting neighbours whose last notice has said that others still train."""
         peers.on_notice = self._receive
 
     @property
@@ -90,15 +92,38 @@ class Reducer:
         return [device for device, bit in self._bits.items() if not (cut & bit or device in arrived)]
 
     def have_neighbours_ended(self) -> bool:
-        """Say whether each neighbour has finished, or waits in a call that this device has not made."""
+        """Say whether the neighbours and theirs have finished, or wait in a call that this one has not made.
+
+        Restarted ones need not have, since they may repeat their loops as well.
+        """
+        waiting = set[int]()
+        if self.position.round != self.joined_round:  # else its script has skipped that call
+            waiting = {device for device, one in self._waiting.items() if one.position == self.position}
+        ended, training = self._sort_neighbours(waiting)
+        is_driven = any(not self._peers.is_gone(device) for device in self._driven)
+        return bool(ended) and not training and not is_driven
+
+    def _sort_neighbours(self, waiting: Collection[int]) -> tuple[set[int], set[int]]:
+        """Return the neighbours whose loops have ended, and those that still train in their first process."""
         peers = self._peers
         finished = peers.left.union(self._control.finished).intersection(self._bits)
         lost = {device for device in self._bits if peers.is_gone(device)} - finished
         self._followers -= lost
-        ended = finished | self._followers
-        if self.position.round != self.joined_round:  # else its script has skipped that call
-            ended |= {device for device, one in self._waiting.items() if one.position == self.position}
-        return bool(ended - lost) and ended | lost >= self._bits.keys()
+        ended = finished.union(self._followers, waiting) - lost
+        return ended, {
+            device for device in self._bits.keys() - ended - lost if not self._is_restarted(device)
+        }
+
+    def _is_restarted(self, device: int) -> bool:
+        neighbour = self._peers.neighbours.get(device)
+        return neighbour is not None and neighbour.incarnation > 0
+
+    def _do_others_train(self, receiver: int) -> bool:
+        """Say whether a restarted neighbour must not take this device's wait for the end of the run."""
+        ended, training = self._sort_neighbours(self._waiting)
+        aggregation = self._experiment.aggregation
+        always_waits = self._peers.device < aggregation.num_servers and not aggregation.server_trains
+        return bool(training) or (always_waits and not ended - {receiver})
 
     @property
     def furthest_position(self) -> Position:
@@ -208,6 +233,7 @@ class Reducer:
     def _conclude(self, result: Notice, sender: int | None) -> Notice:
         self.source, links = sender, self.place(self._peers.device, result.cut).links
         self._followers.clear()
+        self._driven.clear()
         self._peers.send_notice([device for device in links if device != sender], result)
         kept = list(self._results.values())[-MAX_RESULTS:]
         if _is_large(result):
@@ -224,13 +250,20 @@ class Reducer:
 
     def _send(self, devices: Collection[int], status: Status, *, is_missing: bool = False) -> None:
         notice = Notice(self.position, status, self.activity, is_missing, self._cut or 0)
-        self._peers.send_notice(devices, notice)
+        told = [device for device in devices if self._is_restarted(device) and self._do_others_train(device)]
+        if told:
+            self._peers.send_notice(told, notice._replace(others_train=True))
+        self._peers.send_notice([device for device in devices if device not in told], notice)
 
     def _receive(self, device: int, notice: Notice) -> None:
         if device not in self._bits:
             return
         if notice.position <= self.position:  # one that is ahead and does not answer cannot hear this device
             self._heard.add(device)
+        if notice.others_train:
+            self._driven.add(device)
+        elif notice.status is Status.WAITING and not len(notice.values):
+            self._driven.discard(device)
         if notice.status is not Status.WAITING:
             if notice.position == self.position and notice.status is not Status.COMING:
                 self._answers.setdefault(device, notice)

@@ -74,8 +74,8 @@ class Runtime(Section):
     restarts: Annotated[int, Field(ge=0, le=1_000_000)] = 3
     """Maximum restarts of a crashed device, with increasing delays."""
     checkpoint_every: OrAuto[Annotated[int, Field(ge=0, le=10_000_000)]] = "auto"
-    """Rounds between checkpoints for `hearsay resume`. 0 writes none, even at the end. `auto` waits 10
-    seconds, and then spends at most 2 % of the time on them; with differential privacy, it is 1."""
+    """Rounds between checkpoints for `hearsay resume`. 0 writes none, even at the end. `auto` writes the
+    first after about 20 s, and spends at most 2 % of the time on them; with differential privacy, it is 1."""
     site_files: Literal["coordinator", "local"] = "coordinator"
     """Where a device with a site folder stores its checkpoints and final parameters. `coordinator`: it also
     uploads them. `local`: only in that folder, and no parameters reach the coordinator."""

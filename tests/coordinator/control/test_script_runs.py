@@ -16,10 +16,10 @@ SCRIPT = {"training": {"loop": "script"}}
 
 @pytest.mark.parametrize("longest", [3, 5])
 def test_loops_end_the_run_and_corrections_are_reset_once_if_some_are_longer(longest):
-    it = started(3, **SCRIPT)
+    it = started(3, **SCRIPT, runtime={"checkpoint_every": 0})
     replies = it.receive(b"0", done(0, rounds=3), 1.0)
     for round_ in range(2, longest):
-        for device in (1, 2):  # a minute apart, so that built-in devices would write checkpoints
+        for device in (1, 2):
             replies += it.receive(b"%d" % device, make_report(device, round_), 60.0 * round_)
     assert sent(replies) == [(b"1", ResetCorrections), (b"2", ResetCorrections)] * (longest > 3)
     assert it.overdue(60.0 * longest - 30) == []

@@ -1,0 +1,47 @@
+"""Which model a script continues from: the stored one, or the weights with which it joins."""
+
+from types import SimpleNamespace
+
+import pytest
+import torch
+
+import hearsay
+from node.script.stored_model import StoredModel
+
+AVERAGER = SimpleNamespace(secure=None, radio=SimpleNamespace(air_s=0.0, spent_j=0.0))
+FIRST, OTHER, WAY = torch.randn(3, 1000, generator=torch.Generator().manual_seed(0))
+
+
+def process(x, run_id="run"):
+    welcome = SimpleNamespace(experiment=hearsay.load_experiment({}), device=0, run_id=run_id)
+    model = SimpleNamespace(x=x.clone(), layout_hash="layout", unshared_tensors=dict)
+    return StoredModel(welcome, model, can_continue=True)
+
+
+@pytest.fixture
+def stopped(tmp_path):
+    stored = process(FIRST)
+    assert stored.find(tmp_path) is None
+    stored.begin(AVERAGER, None, 0, has_returned=False)
+    assert stored.save(AVERAGER, 7, FIRST + WAY)
+    return stored
+
+
+@pytest.mark.parametrize(
+    ("x", "is_restored"),
+    [(FIRST, True), (OTHER, True), (torch.cat([FIRST[:900], OTHER[900:]]), True), (FIRST + WAY / 2, False)],
+    ids=["seeded", "unseeded", "pretrained with a new head", "own checkpoint"],
+)
+def test_only_a_checkpoint_wins_over_the_stored_model(stopped, tmp_path, x, is_restored):
+    found = process(x).find(tmp_path)
+    assert (found and found.rounds) == (7 if is_restored else None)
+
+
+def test_another_run_starts_anew(stopped, tmp_path):
+    assert process(FIRST, "another").find(tmp_path) is None
+
+
+def test_a_finished_script_stores_nothing_when_it_saves_its_state(stopped, tmp_path):
+    stopped.remove()
+    stopped.note_own_checkpoint(AVERAGER, 8, FIRST + WAY)
+    assert process(FIRST).find(tmp_path) is None
