@@ -10,8 +10,11 @@ from typing import NamedTuple
 import numpy as np
 
 from protocol.errors import BadInput
+from protocol.host.storage.files import require_small
 from protocol.host.storage.text_file import read_text
 
+MAX_TABLE_BYTES = 2**30
+"""The limit for traces and for matrices of all pairs, whose cells take many times as much memory."""
 _QUOTED = r'"[^"]*"'
 COMMENT = re.compile(rf"({_QUOTED})|#(?!N/A|(?:REF|DIV/0|VALUE|NUM|NULL)!|NAME\?).*")
 """Error values of spreadsheets, such as `#REF!`, are not comments."""
@@ -42,11 +45,12 @@ def number(cell: str) -> float | None:
         return None
 
 
-def read_rows(file: Path, source: str) -> list[CellRow]:
+def read_rows(file: Path, source: str, max_bytes: int = MAX_TABLE_BYTES) -> list[CellRow]:
     """Return the rows of a text or `.npy` file, without comments, titles and empty columns.
 
     Raises BadInput that begins with source.
     """
+    require_small(file, "check that it is the right file", max_bytes)
     rows = _array_rows(file, source) if _is_array(file) else list(_text_rows(file, source))
     first = next((k for k, row in enumerate(rows) if any(number(c) is not None for c in row.cells)), 0)
     has_header = first and len(rows[first - 1].filled) > 1
@@ -57,7 +61,7 @@ def read_rows(file: Path, source: str) -> list[CellRow]:
 
 def plain_numbers(file: Path, source: str) -> list[list[float | None]]:
     """Return the numbers in each line of a text, if any gap is one separator and no cell a label."""
-    text = "" if _is_array(file) else read_text(file, source)
+    text = "" if _is_array(file) else read_text(file, source, MAX_TABLE_BYTES)
     spelling = str.maketrans({",": "." if ";" in text else " ", ";": " ", '"': "", "\N{MINUS SIGN}": "-"})
     lines = (COMMENT.sub("", line).split() for line in text.translate(spelling).split("\n"))
     return [list(map(number, words)) for words in lines if words]
@@ -83,7 +87,7 @@ def _array_rows(file: Path, source: str) -> list[CellRow]:
 
 
 def _text_rows(file: Path, source: str) -> Iterator[CellRow]:
-    texts = read_text(file, source).replace("\N{MINUS SIGN}", "-").split("\n")
+    texts = read_text(file, source, MAX_TABLE_BYTES).replace("\N{MINUS SIGN}", "-").split("\n")
     parts = [_ATTRIBUTES.split(COMMENT.sub(r"\1", text), maxsplit=1) for text in texts]
     # Only between regular tabs is a comma a decimal comma; elsewhere both separate cells.
     has_tabs = len({plain.count("\t") for plain, *_ in parts if plain.strip()}) == 1

@@ -13,6 +13,7 @@ from coordinator.network.cells import CellRow, number, read_rows
 from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.sections.radio import SNR_MAX_DB, SNR_MIN_DB, Radio
+from protocol.host.storage.files import MAX_SMALL_BYTES
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.theory.fading_distributions import equally_likely_gains
 
@@ -39,7 +40,7 @@ class _Point(NamedTuple):
 def read_error_table(radio: Radio) -> PacketErrorTable:
     """Return the table in the file of `radio.packet_errors`; raises BadInput that names the wrong line."""
     source = f"radio.packet_errors = {radio.error_file}"
-    rows = read_rows(Path(radio.error_file), source)
+    rows = read_rows(Path(radio.error_file), source, MAX_SMALL_BYTES)
     if len(rows) < 3:
         raise BadInput(f"{source}: needs the header snr_db,packet_loss and at least two rows of numbers")
     header = rows[0]

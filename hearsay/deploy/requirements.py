@@ -18,6 +18,7 @@ from packaging.utils import canonicalize_name
 
 from protocol.errors import BadInput
 from protocol.host.notes import note
+from protocol.host.storage.files import require_small
 from protocol.host.storage.user_folders import expand_home
 
 REQUIREMENTS = "requirements.txt"
@@ -161,6 +162,7 @@ def _files_of_package(folder: Path) -> Iterator[Path]:
 
 def _logical_lines(file: Path) -> Iterator[tuple[int, str]]:
     """Yield number and text of the lines, without comments and with continuations joined, as pip does."""
+    require_small(file, "name a list of packages")
     try:
         data = file.read_bytes()
         # `pip freeze > requirements.txt` writes UTF-16 in PowerShell.

@@ -20,6 +20,10 @@ from protocol.data.table_schema import is_table_schema, read_table_schema
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import DECODING_VERSION
+from protocol.host.storage.files import require_small
+
+MAX_SCHEMA_BYTES = 2**30
+"""A schema of `MAX_COLUMNS` columns is smaller."""
 
 
 class _File(BaseModel):
@@ -65,6 +69,7 @@ def read_dictionary(file: Path) -> Dictionary:
 
 
 def _read_json(file: Path, where: str, remedy: str) -> Any:  # noqa: ANN401  # as json.loads
+    require_small(file, remedy, MAX_SCHEMA_BYTES)
     try:
         return json.loads(file.read_bytes(), object_pairs_hook=_without_repeats)
     except OSError as error:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from coordinator.network.cells import MAX_TABLE_BYTES
 from coordinator.network.traces.contacts import read_contacts
 from coordinator.network.traces.delivery import delivery_over_time
 from coordinator.network.traces.links import read_links
@@ -83,7 +84,7 @@ def measured_of(experiment: Experiment) -> MeasuredNetwork | None:
         return None
     file, settings = trace_files(experiment)[key], experiment.trace
     source, window = f"{key} = {file}", Window.of(settings, experiment.planned_rounds)
-    text = read_text(Path(file), source)
+    text = read_text(Path(file), source, MAX_TABLE_BYTES)
     asked = _Asked(text, source, settings, experiment.devices, window, READER)
     measured = _cached(_READERS[key], asked._replace(reader=_reader_of(Path(file), asked)))
     if measured.replay and not experiment.links_change and experiment.aggregation.kind != "none":

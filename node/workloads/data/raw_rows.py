@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sized
 from contextlib import chdir
 from dataclasses import dataclass, replace
 from functools import partial
+from math import inf
 from pathlib import Path
 from zipfile import BadZipFile
 
@@ -106,7 +107,7 @@ def read_for_pretrained(rows: Item, data: Data, schema: Schema, model: Model) ->
         return read_rows(rows, data, schema)
     has_columns = isinstance(first, Mapping) or any(hasattr(rows, n) for n in ("columns", "column_names"))
     if is_named and rows.suffix.lower() == ".txt" != Path(data.file).suffix.lower():
-        rows = read_text(rows, str(rows)).removesuffix("\n").split("\n")
+        rows = read_text(rows, str(rows), inf).removesuffix("\n").split("\n")
     elif is_named or (has_columns and data.kind == "table"):
         rows = texts_of_rows(rows, data)
     elif hasattr(rows, "iterrows"):
@@ -177,7 +178,7 @@ def _texts(rows: Item, data: Data, *, may_be_plain: bool) -> list[list[str]]:
     """Return the texts of each column; may_be_plain: whether a list or the lines of a file are enough."""
     if may_be_plain and isinstance(rows, Path):
         if rows.suffix.lower() == ".txt" != Path(data.file).suffix.lower():
-            return [read_text(rows, str(rows)).removesuffix("\n").split("\n")]
+            return [read_text(rows, str(rows), inf).removesuffix("\n").split("\n")]
     elif not isinstance(rows, Path | Mapping) and not hasattr(rows, "columns"):
         is_plain = isinstance(rows, Iterable) and all(isinstance(one, str) for one in rows)
         if is_plain and may_be_plain:

@@ -13,6 +13,7 @@ from typing import Annotated, TypeAlias
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from protocol.errors import BadInput
+from protocol.host.storage.files import require_small
 
 Key: TypeAlias = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
 MIN_SECRET_BYTES = 32
@@ -69,6 +70,7 @@ def key_file(key: BaseModel, file: Path | None = None) -> Iterator[Path]:
 def read_key_file(file: Path) -> JoinKey:
     """Read a key file; raises BadInput."""
     use = "use the file that `hearsay run --listen` names"
+    require_small(file, use)
     try:
         with os.fdopen(os.dup(0), "rb") if file == STDIN else file.open("rb") as opened:
             return JoinKey.model_validate_json(opened.read())
@@ -81,6 +83,7 @@ def read_key_file(file: Path) -> JoinKey:
 def read_secret(file: Path) -> bytes:
     """Read a secret that coordinator and devices share; raises BadInput."""
     make = f"make one with: openssl rand -hex {MIN_SECRET_BYTES}"
+    require_small(file, make)
     try:
         secret = file.read_bytes().strip()
     except OSError as error:

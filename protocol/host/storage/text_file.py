@@ -9,6 +9,7 @@ from pathlib import Path
 
 from protocol.errors import BadInput
 from protocol.host.storage.decompression import limited
+from protocol.host.storage.files import MAX_SMALL_BYTES, require_small
 
 _MARKS = {  # UTF-32 first, since its marks begin like those of UTF-16
     codecs.BOM_UTF32_LE: "utf-32",
@@ -22,12 +23,13 @@ _WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 """The first bytes of xlsx and ods, which are zip archives, and of xls."""
 
 
-def read_text(file: Path, source: str) -> str:
+def read_text(file: Path, source: str, max_bytes: float = MAX_SMALL_BYTES) -> str:
     """Return the text of a file, decoded by its byte-order mark, else as UTF-8; lines end with a line feed.
 
     A file that gzip has packed is unpacked. Raises BadInput that begins with source;
     for a decoding error it names the line.
     """
+    require_small(file, "check that it is the right file", max_bytes)
     try:
         data = file.read_bytes()
     except (OSError, ValueError) as error:  # ValueError: a path that no file can have
