@@ -38,6 +38,8 @@ class Declared(Record):
     decimal: Literal["", ".", ","] = ""
     date_format: str = ""
     has_clock: bool = False
+    is_whole: bool = False
+    """Whether numbers are declared as integers."""
 
 
 class Dictionary(Record):

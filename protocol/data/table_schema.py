@@ -155,7 +155,7 @@ def _declared(field: _Field, missing: list[_Value], *, is_key: bool) -> Declared
     if field.type not in (*_NUMBERS, *_DATES):
         return declared
     form = field.format.removeprefix("fmt:")
-    form = form if field.type in _DATES and "%" in form else ""
+    form = form if field.type in (*_DATES, "time") and "%" in form else ""
     limits = _limits(field, form)
     if limits is None and (is_key or field.constraints.unique) and field.type in _NUMBERS:
         return declared
@@ -167,6 +167,7 @@ def _declared(field: _Field, missing: list[_Value], *, is_key: bool) -> Declared
         "decimal": field.decimal_char or {",": ".", ".": ","}.get(field.group_char, ""),
         "date_format": form,
         "has_clock": field.type == "datetime",
+        "is_whole": field.type == "integer",
     }
     return declared.model_copy(update=changes)
 

@@ -195,3 +195,18 @@ def test_groups_and_times_choose_the_rows(site):
     assert weekly.shape == (60, 2)
     assert weekly[7:] == pytest.approx(weekly[:-7])
     assert len(np.unique(weekly.round(4), axis=0)) == 7
+
+
+def test_fractions_in_a_column_of_integers_get_a_warning(site):
+    fields = [AGE | {"constraints": {"minimum": 0, "maximum": 5000}}, LEVEL, WARD, LABEL]
+    rows = changed("age", lambda age: 10 * age)
+    assert "integers" not in str(site(rows, fields)[1].warnings)
+    rows[0]["age"] = "1.250"
+    assert "which are no integers" in str(site(rows, fields)[1].warnings)
+
+
+@pytest.mark.parametrize(("form", "cell", "warns"), [("%H.%M", "{}.30", True), ("%H:%M", "{}:30", False)])
+def test_a_format_of_times_that_is_not_used_gets_a_warning(site, form, cell, warns):
+    fields = [{"name": "age", "type": "time", "format": form}, LEVEL, WARD, LABEL]
+    _, schema = site(changed("age", lambda age: cell.format(age % 24)), fields)
+    assert ("of its times is not used" in str(schema.warnings)) == warns
