@@ -4,10 +4,12 @@
 from collections.abc import Sequence
 from math import ceil, log, log10, sqrt
 
+from protocol.data.declared_schema import label_fields
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.recipe import put_
 from protocol.experiment.files.resolve import names_key
+from protocol.stored.fixed_schema import fixed_schema
 from protocol.wire.node_calls import Description
 
 ROUNDS = 50
@@ -18,6 +20,8 @@ STEP_NOISE = {"classification": 0.004, "regression": 0.002}
 """The standard deviation of the noise in a step of the common model, before momentum."""
 MAX_RATE = {"classification": 2.0, "regression": 0.3}
 """With little noise, the curvature of the loss limits the learning rate."""
+RARE_CLIP_NORM = 4.0
+"""Rows of a rare class have the largest gradients, so a tighter norm makes the model understate its risk."""
 
 
 def add_guarantee_(table: Table, experiment: Experiment, described: Description) -> None:
@@ -37,8 +41,18 @@ def has_private_recipe(experiment: Experiment) -> bool:
     return experiment.privacy.epsilon > 0 and is_table
 
 
-def private_recipe(experiment: Experiment, described: Description, given: Sequence[str]) -> Table:
-    """Return the model and the training for a table; the arguments are those of `recipes.choose`.
+def declared_shares(experiment: Experiment) -> tuple[float, ...]:
+    """Return the shares of the classes in the data dictionary, which cost no epsilon; empty without any."""
+    schema = fixed_schema(experiment) if experiment.classifies and experiment.data.schema_from else None
+    if schema is None or schema.dictionary is None:
+        return ()
+    return label_fields(schema.dictionary, experiment.data)[0].shares
+
+
+def private_recipe(
+    experiment: Experiment, described: Description, given: Sequence[str], *, has_rare_class: bool
+) -> Table:
+    """Return the model and the training for a table; the first arguments are those of `recipes.choose`.
 
     The noise grows with the number of parameters, so the model is linear.
     """
@@ -48,9 +62,15 @@ def private_recipe(experiment: Experiment, described: Description, given: Sequen
         experiment.training.nominal_local_steps if names_key(given, "training.local_steps") else LOCAL_STEPS
     )
     noise = _gradient_noise(experiment, described.num_train, max(1, rounds * steps))
-    rate = min(MAX_RATE[kind], STEP_NOISE[kind] / noise) / experiment.privacy.clip_norm
+    for_rare: Table = {"task.decision_rule": "balanced"} if has_rare_class else {}
+    clip_norm = experiment.privacy.clip_norm
+    if has_rare_class and not names_key(given, "privacy.clip_norm"):
+        clip_norm = RARE_CLIP_NORM
+        for_rare["privacy.clip_norm"] = clip_norm
+    rate = min(MAX_RATE[kind], STEP_NOISE[kind] / noise) / clip_norm
     return {
         **_model(experiment),
+        **for_rare,
         "rounds": ROUNDS,
         "training.learning_rate": float(f"{rate:.2g}"),
         "training.momentum": 0.9,

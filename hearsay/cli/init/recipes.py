@@ -4,7 +4,7 @@
 from collections.abc import Sequence
 from copy import deepcopy
 
-from hearsay.cli.init.private import has_private_recipe, private_recipe
+from hearsay.cli.init.private import declared_shares, has_private_recipe, private_recipe
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
@@ -32,7 +32,8 @@ def choose(experiment: Experiment, described: Description, given: Sequence[str])
         given: The keys and sections that the user has set.
     """
     if has_private_recipe(experiment):
-        private = private_recipe(experiment, described, given)
+        has_rare_class = are_imbalanced(declared_shares(experiment) or [1])
+        private = private_recipe(experiment, described, given, has_rare_class=has_rare_class)
         return {**private, **_averaging(experiment), **_network(experiment, given)}
     return {
         **_model(experiment, given),
@@ -134,7 +135,7 @@ def class_sizes(described: Description) -> list[int]:
     return [size for size in totals if size >= MIN_CLASS_SIZE] or [1]
 
 
-def are_imbalanced(sizes: Sequence[int]) -> bool:
+def are_imbalanced(sizes: Sequence[float]) -> bool:
     """Return whether some class is so rare that the most likely one would seldom be it."""
     return max(sizes) >= IMBALANCE * min(sizes)
 

@@ -115,7 +115,9 @@ def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[st
     # A long training raises epsilon, and the decision rule reveals the sizes of the classes.
     if settings["privacy.noise_multiplier"]:
         yield from ("rounds", "training.local_steps", "training.batch_size", "task.decision_rule")
-    if settings["privacy.epsilon"]:  # the noise adapts to the length of the training
+    # Only the private recipe has momentum, and it takes the sizes of the classes from a data dictionary.
+    has_public_shares = "training.momentum" in listed and settings["data.schema_from"]
+    if settings["privacy.epsilon"] and not has_public_shares:  # the noise adapts to the length of training
         yield "task.decision_rule"
 
 

@@ -8,7 +8,7 @@ from hearsay.cli.init.private import _gradient_noise
 from node.commands.describe import describe
 from node.learning.privacy.accountant import with_noise
 from protocol.experiment.files.toml_file import load
-from tests.support.dictionaries import patients, write_dictionary, write_rows
+from tests.support.dictionaries import FIELDS, patients, write_dictionary, write_rows
 
 
 @pytest.fixture
@@ -18,9 +18,10 @@ def init(tmp_path, monkeypatch):
     for site in range(3):
         write_rows(tmp_path / f"site-{site}.csv", patients(site, 200))
 
-    def init(*overrides, label="label", public=True):
+    def init(*overrides, label="label", public=True, shares=(0.5, 0.5)):
         if public is not None:
-            file = write_dictionary(tmp_path / "dictionary.json", public=public)
+            fields = [*FIELDS[:-1], FIELDS[-1] | {"shares": shares}]
+            file = write_dictionary(tmp_path / "dictionary.json", fields, public=public)
             overrides = (f"data.schema_from={file}", *overrides)
         text, lines = table.table_experiment(tmp_path / "site-{device}.csv", label, overrides, tmp_path)
         (tmp_path / "experiment.toml").write_text(commented(text))
@@ -59,3 +60,13 @@ def test_a_regression_scales_its_labels_by_the_dictionary(init):
     experiment, lines = init("privacy.epsilon=3", label="level")
     assert (experiment.task.kind, experiment.scales_labels) == ("regression", True)
     assert "no guarantee" not in lines
+
+
+def test_a_rare_class_in_the_dictionary_gets_balanced_decisions_and_a_wider_norm(init):
+    usual, _ = init("privacy.epsilon=3")
+    assert (usual.task.balances_decisions, usual.privacy.clip_norm) == (False, 1)
+    rare, lines = init("privacy.epsilon=3", shares=(11, 1))
+    assert (rare.task.balances_decisions, rare.privacy.clip_norm) == (True, 4)
+    assert rare.training.learning_rate == pytest.approx(usual.training.learning_rate / 4, rel=0.1)
+    assert "no guarantee" not in lines
+    assert init("privacy.epsilon=3", "privacy.clip_norm=2", shares=(11, 1))[0].privacy.clip_norm == 2
