@@ -192,7 +192,7 @@ $(PEERS)/installed: benchmarks/peers-requirements.txt | $(VENV)/node.installed
 $(EXTRAS)/installed: pyproject.toml constraints.txt | $(VENV)/dev.installed
 	$(BIN)/python -m venv --clear $(EXTRAS)
 	$(BIN)/python -c '$(PRINT_PACKAGES)' > "$$($(EXTRAS)/bin/python -c '$(PRINT_PACKAGES)')/hearsay.pth"
-	$(EXTRAS)/bin/pip install --constraint constraints.txt --editable '.[phy,ray,trackio,wandb]'
+	$(EXTRAS)/bin/pip install --constraint constraints.txt --editable '.[onnx,phy,ray,trackio,wandb]'
 	touch $@
 
 $(ENVS)/conda/bin/uv:

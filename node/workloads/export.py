@@ -18,7 +18,7 @@ from node.workloads.language.decoding import END
 from node.workloads.language.deepseek import DeepSeek
 from node.workloads.language.problems import MARK
 from node.workloads.language.transformers_format import save_checkpoint
-from node.workloads.personal_model import file_for_export
+from node.workloads.personal_model import file_for_export, personal_offsets
 from node.workloads.pretrained.build import pinned
 from node.workloads.pretrained.head import select_outputs_
 from node.workloads.pretrained.hub import WEIGHTS, first_line
@@ -28,11 +28,14 @@ from node.workloads.pretrained.of_script import PRETRAINED, Pretrained, write_pr
 from node.workloads.pretrained.padding import pad_like_
 from node.workloads.pretrained.processor_files import PROCESSOR, unpack_processor
 from node.workloads.pretrained.texts import max_tokens
+from node.workloads.shipping.description import save_description, save_example
+from node.workloads.shipping.program import ONNX, PROGRAM, Deciding, Untraceable, save_onnx, save_program
 from node.workloads.trained import Which, load_of_run, load_trained, schema_of_run
+from protocol.data.class_weights import decision_offsets
 from protocol.data.schema import Schema
-from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.host.extras import require_extra
 from protocol.host.notes import note
 from protocol.host.storage.files import temporary_path
 from protocol.host.storage.run_files import parameters_file
@@ -53,8 +56,17 @@ def export_model(
 
     With `personal`, it is the model that the device's verdict has put into use.
     """
-    if model_format not in ("auto", "transformers"):
-        raise BadInput(f"model format {model_format}: no such format; use auto or transformers")
+    if model_format not in ("auto", "transformers", "onnx"):
+        raise BadInput(f"model format {model_format}: no such format; use auto, transformers or onnx")
+    has_program = not (
+        experiment.has_script or experiment.model.is_pretrained or experiment.has_language_model
+    )
+    if model_format == "onnx" and not has_program:
+        raise BadInput(
+            f"{run_dir}: the format onnx is not for scripts, pretrained or language models; use auto"
+        )
+    if model_format == "onnx":
+        require_extra("the format onnx", "onnx", ("onnxscript", "onnxruntime"))
     if model_format == "transformers" and not (
         experiment.has_script or experiment.model.kind in ("deepseek", "pretrained")
     ):
@@ -90,8 +102,12 @@ def export_model(
             save_file(copies, draft / WEIGHTS, metadata=_ownership(run_dir, device, tensors, own_file))
         if experiment.data.has_encoder:
             save_encoder(experiment.data, schema_of_run(experiment, run_dir), draft)
-        elif experiment.data.kind == "table":
-            _save_declared_columns(read_schema(run_dir), draft)
+        if module is not None and has_program:
+            schema = schema_of_run(experiment, run_dir)
+            offsets = personal_offsets(own_file) if own_file else decision_offsets(experiment, schema)
+            save_description(experiment.data, schema, offsets, draft)
+            if _save_graphs(Deciding(module, experiment.model, schema, offsets), model_format, draft):
+                save_example(experiment.data, schema, draft)
         for file in draft.glob("*.safetensors"):  # which only their owner could read
             file.chmod(draft.stat().st_mode & 0o666)
         draft.replace(out)
@@ -101,13 +117,16 @@ def export_model(
         shutil.rmtree(draft, ignore_errors=True)
 
 
-def _save_declared_columns(schema: Schema | None, folder: Path) -> None:
-    """Write how rows become features, if that follows from a data dictionary and so has no statistics."""
-    if schema and schema.dictionary:
-        columns = [one.model_dump(mode="json") for one in schema.columns if one.num_features]
-        labels = schema.labels
-        content = {"columns": columns, "classes": labels.classes, "label_offsets": labels.offsets}
-        (folder / "columns.json").write_text(json.dumps(content, indent=2), encoding="utf-8")
+def _save_graphs(deciding: Deciding, model_format: str, folder: Path) -> bool:
+    """Write the graphs of a format as far as the model can be traced; return whether there is any."""
+    try:
+        save_program(deciding, folder)
+        if model_format == "onnx":
+            save_onnx(deciding, folder)
+    except Untraceable as reason:
+        lacking = ONNX if (folder / PROGRAM).exists() else "graph"
+        note(f"warning: the export has no {lacking}, since the model cannot be traced: {reason}")
+    return (folder / PROGRAM).exists()
 
 
 def _save_script(run_dir: Path, device: Which, folder: Path, model_format: str) -> None:

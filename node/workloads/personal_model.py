@@ -32,8 +32,12 @@ def load_personal(
     file = personal_model(folder, device)
     if file is None:
         return None
-    module = load_trained(experiment, file, schema)
-    return Predictor(module, tuple(json.loads(TensorFile.read(file).metadata.get(DECISION_OFFSETS, "[]"))))
+    return Predictor(load_trained(experiment, file, schema), personal_offsets(file))
+
+
+def personal_offsets(file: Path) -> tuple[float, ...]:
+    """Return the decision offsets of the personal model in a file."""
+    return tuple(json.loads(TensorFile.read(file).metadata.get(DECISION_OFFSETS, "[]")))
 
 
 def note_on_choice(experiment: Experiment, folder: Path, device: int) -> str:

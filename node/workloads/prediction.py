@@ -10,12 +10,12 @@ import torch
 
 from node.learning.inputs import Inputs, forward
 from node.learning.model.own_scaling import own_scaling_in
-from node.learning.supervised import with_offsets
 from node.workloads.data.collate import Collate, Item
 from node.workloads.data.integers import for_model
 from node.workloads.data.kinds.custom import call_custom, takes_device
 from node.workloads.data.raw_rows import read_for_encoder, read_for_pretrained, read_rows
 from node.workloads.data.reader import Array
+from node.workloads.decision import class_names, decide
 from node.workloads.far_rows import FarRows
 from node.workloads.personal_model import load_personal, note_on_choice
 from node.workloads.pretrained.build import pinned
@@ -27,7 +27,6 @@ from node.workloads.trained import (
     with_existing_folder,
 )
 from protocol.data.class_weights import decision_offsets
-from protocol.data.schema import Schema
 from protocol.data.stored import with_decoding
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -90,16 +89,17 @@ def predict(
             raise BadInput(f"{folder}: outputs of {whose} are NaN; its training diverged")
         return outputs
 
-    names = np.array(schema.labels.classes or schema.output_names or range(schema.labels.num_outputs))
+    names = np.array(class_names(schema))
     warnings = raw.warnings
+    probabilities = None
     if schema.labels.kind == "tokens":
-        labels, probabilities = (
-            _joined([_tokens(with_offsets(outputs_of(x), offsets), schema) for x in raw.batches]),
-            None,
-        )
+        labels = _joined([decide(outputs_of(x), schema, offsets)[0].numpy() for x in raw.batches])
     else:
         outputs = torch.cat(list(map(outputs_of, raw.batches)))
-        labels, probabilities = _decode(outputs, schema, names, offsets)
+        labels, *others = (one.numpy() for one in decide(outputs, schema, offsets))
+        probabilities = others[0] if others else None
+        if schema.labels.kind in ("classes", "probabilities"):
+            labels = names[labels]
         if probabilities is not None and (number := outputs[0].numel()) > probabilities.shape[1]:
             warnings += (
                 f"only the first {len(names)} of the model's {number} outputs are classes, and used",
@@ -116,33 +116,6 @@ def _custom_collate(experiment: Experiment, device: int) -> Collate | None:
         return call_custom(
             data, experiment.seed, device if takes_device(data, experiment.seed) else None
         ).collate
-
-
-def _decode(
-    outputs: torch.Tensor, schema: Schema, names: Array, class_offsets: tuple[float, ...] = ()
-) -> tuple[Array, Array | None]:
-    """Return labels, and probabilities where outputs are logits."""
-    flat = outputs.reshape(len(outputs), -1)
-    if schema.labels.kind == "numbers":
-        numbers, offsets = (flat[:, 0] if flat.shape[1] == 1 else outputs).numpy(), schema.labels.offsets
-        if len(offsets) == flat.shape[1]:
-            numbers = numbers.astype(np.float64) + np.reshape(offsets, numbers.shape[1:])
-        return numbers, None
-    if schema.labels.kind == "multilabel":
-        return (flat > 0).long().numpy(), flat.sigmoid().numpy()
-    if flat.shape[1] < len(names):  # as with an own task, which alone knows what they mean
-        raise BadInput(
-            f"task.kind: the model has {flat.shape[1]} outputs for {len(names)} classes; give it one for "
-            f'each, or the task label_kind = "numbers" or "multilabel"'
-        )
-    logits = flat[:, : len(names)]  # a model may have outputs for classes that the data lack
-    return names[with_offsets(logits, class_offsets).argmax(1).numpy()], logits.softmax(1).numpy()
-
-
-def _tokens(logits: torch.Tensor, schema: Schema) -> Array:
-    """Return the class of each token. Torch has classes first; an own task may have them last."""
-    are_last = logits.shape[1] != logits.shape[-1] == schema.labels.num_outputs
-    return logits.argmax(-1 if are_last else 1).numpy()
 
 
 def _joined(batches: list[Array]) -> Array:

@@ -16,6 +16,7 @@ from node.validation.personal import PersonalModels
 from node.validation.scores import VerdictScores
 from node.workloads.data.raw_rows import read_rows
 from node.workloads.trained import build_model, schema_of_run
+from protocol.host.notes import note
 from tests.simulation.hospitals import Hospitals
 from tests.support.cli import invoke
 from tests.support.dictionaries import write_dictionary
@@ -75,6 +76,12 @@ def test_a_small_site_predicts_with_its_own_scaling(other_unit):
     assert len(caught) == 1
     assert r2(site.predict(plant(2), common=True), plant(2)) < 0
     assert "differ in scale: load (" in "".join(hearsay.load(fleet.folder).summary.warnings)
+
+
+def test_predict_names_the_personal_model(other_unit, capsys):
+    note.cache_clear()
+    hearsay.load(other_unit[0].folders[0]).predict(plant(2))
+    assert "has trained alone for its own rows; for other rows, pass common=True" in capsys.readouterr().err
 
 
 def test_far_inputs_are_judged_by_the_model_in_use(other_unit):

@@ -44,10 +44,11 @@ def export(
     model_format: Annotated[
         str,
         typer.Option(
-            metavar="auto|transformers",
+            metavar="auto|transformers|onnx",
             help="With --model: auto writes a model of transformers or PEFT for from_pretrained, and any "
-            "other as a state dict. transformers also converts the built-in language model, and takes such a "
-            "model out of a script's own module.",
+            "other as a state dict, if possible with a torch.export program. onnx adds a graph for ONNX "
+            "Runtime. transformers also converts the built-in language model, and takes such a model out of "
+            "a script's own module.",
         ),
     ] = "auto",
     personal: Annotated[

@@ -8,7 +8,7 @@ import pytest
 import torch
 from sklearn.preprocessing import StandardScaler
 
-from node.workloads.prediction import _decode
+from node.workloads.decision import decide
 from node.workloads.tables.table import encode_rows
 from protocol.data.columns import Column
 from protocol.experiment.sections.learning import Data
@@ -85,7 +85,7 @@ def test_labels_are_centred_and_predictions_are_not(file, label):
     data = Data(kind="table", file=str(file), test_file=str(file), label=label)
     found = load(data, label_kind="numbers")
     assert np.abs(found.train_y).max() < 200
-    predicted, _ = _decode(torch.from_numpy(found.test_y), found.schema, np.array(label))
+    predicted = decide(torch.from_numpy(found.test_y), found.schema, ())[0].numpy()
     np.testing.assert_allclose(
         (predicted - frame[label].squeeze()) / frame[label].squeeze().std(), 0, atol=1e-6
     )

@@ -1,0 +1,1 @@
+"""The files of an export with which a model predicts without Hearsay."""

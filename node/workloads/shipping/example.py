@@ -1,0 +1,76 @@
+"""`python example.py ROWS.csv` labels rows with the model in this folder, without Hearsay.
+
+It needs NumPy, and ONNX Runtime if the folder has model.onnx, or else torch. The graph has the network and
+the decision rule. Outside it are the scaling of the columns, in `features`, and the names of the classes.
+
+Unlike `hearsay predict`, this reads only plain cells: numbers without units, dates as in training, and empty
+cells for missing values. It does not know a data dictionary's codes for these.
+"""
+
+import csv
+import json
+import math
+import sys
+import unicodedata
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+FOLDER = Path(__file__).parent
+DESCRIBED = json.loads((FOLDER / "columns.json").read_text(encoding="utf-8"))
+
+
+def key(text: str) -> str:
+    """Return what the spellings of a category have in common."""
+    plain = " ".join(unicodedata.normalize("NFC", text).split()).removesuffix(".0")
+    return plain if DESCRIBED["match_case"] else plain.casefold()
+
+
+def days(cell: str, date_format: str) -> float:
+    """Return the days since 1970."""
+    moment = datetime.strptime(cell, date_format) if "%" in date_format else datetime.fromisoformat(cell)
+    return moment.replace(tzinfo=UTC).timestamp() / 86_400
+
+
+def features(cell: str, column: dict[str, Any]) -> list[float]:
+    """Return the inputs of the model for one cell."""
+    if column["kind"] == "categories":
+        hits = [float(key(cell) == key(category)) for category in column["categories"]]
+        if cell and not any(hits):
+            sys.stderr.write(f"{column['name']}: the unknown category {cell!r} counts as missing\n")
+        return hits
+    x = math.nan
+    if cell:
+        x = days(cell, column["date_format"]) if column["kind"] == "dates" else float(cell)
+    trend = float(np.clip(x, *column["limits"])) if column["limits"] else x
+    if column["log_unit"]:
+        trend = math.log1p((trend - column["limits"][0]) / column["log_unit"])
+    scaled = ((column["fill"] if math.isnan(x) else trend) - column["mean"]) / column["deviation"]
+    angles = [2 * math.pi * x / period for period in column["periods_days"]]
+    cycles = [0.0 if math.isnan(x) else wave(angle) for angle in angles for wave in (math.sin, math.cos)]
+    return [scaled, *cycles] if column["has_trend"] else cycles
+
+
+def predict(rows: list[dict[str, str]]) -> list[Any]:
+    """Return the label of each row."""
+    columns = DESCRIBED["columns"]
+    encoded = [[x for one in columns for x in features(row[one["name"]].strip(), one)] for row in rows]
+    inputs = np.array(encoded, np.float32)
+    if (FOLDER / "model.onnx").exists():
+        import onnxruntime
+
+        labels, *_ = onnxruntime.InferenceSession(FOLDER / "model.onnx").run(None, {"inputs": inputs})
+    else:
+        import torch
+
+        labels, *_ = torch.export.load(FOLDER / "model.pt2").module()(torch.from_numpy(inputs))
+    if DESCRIBED["label_kind"] in ("classes", "probabilities"):
+        return [DESCRIBED["output_names"][index] for index in labels.tolist()]
+    return list(labels.tolist())
+
+
+if __name__ == "__main__":
+    with Path(sys.argv[1]).open(encoding="utf-8-sig", newline="") as file:
+        sys.stdout.writelines(f"{label}\n" for label in predict(list(csv.DictReader(file))))

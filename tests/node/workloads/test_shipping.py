@@ -1,0 +1,143 @@
+"""An export predicts without Hearsay as `predict` does, and has neither rows nor paths."""
+
+import json
+import runpy
+import zipfile
+from csv import DictReader
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+from torch import nn
+
+import hearsay
+from node.workloads.shipping.program import Deciding, Untraceable, save_onnx, save_program
+from protocol.data.labels import LabelCode
+from protocol.data.schema import SampleForm, Schema
+from protocol.experiment.sections.learning import Model
+from tests.simulation.hospitals import Hospitals
+from tests.support import ROOT
+
+MARK = 77.125
+
+
+def visits(seed):
+    """Return rows with numbers, gaps, categories and dates, of which one in eight is ill."""
+    draw = np.random.default_rng(seed)
+    rows = pd.DataFrame(
+        {"age": draw.normal(60, 12, 200).round(1), "ward": draw.choice(["North", "south"], 200)}
+    )
+    rows["day"] = (pd.Timestamp("2024-01-01") + pd.to_timedelta(draw.integers(0, 700, 200), "D")).astype(str)
+    rows["cost"] = (2.44e9 + rows.age + draw.normal(0, 3, 200)).round(1)
+    rows["outcome"] = np.where(rows.age + draw.normal(0, 8, 200) > 76, "ill", "well")
+    rows.loc[0, "age"] = MARK
+    return rows.astype({"age": object}).mask((rows.index == 1)[:, None] & (rows.columns == "age"), "")
+
+
+def trained(folder, **settings):
+    sites = Hospitals(folder)
+    for site in range(2):
+        sites.write(site, visits(site).to_dict("records"))
+    training = {"optimiser": "adamw", "learning_rate": 0.03, "local_steps": 10}
+    sites.run(model={"kind": "tabular", "hidden": [8]}, training=training, **settings)
+    visits(2).to_csv(folder / "new.csv", index=False)
+    return hearsay.load(sites.folders[0])
+
+
+def labels_of_example(exported, file):
+    with file.open(newline="") as rows:
+        return runpy.run_path(str(exported / "example.py"))["predict"](list(DictReader(rows)))
+
+
+def content_of(folder):
+    parts = [file.read_bytes() for file in folder.iterdir() if file.name != "example.py"]
+    with zipfile.ZipFile(folder / "model.pt2") as archive:
+        return b"".join([*parts, *map(archive.read, archive.namelist())])
+
+
+@pytest.mark.filterwarnings("ignore:.*missing cells")
+@pytest.mark.parametrize("model_format", ["auto", pytest.param("onnx", marks=pytest.mark.optional)])
+def test_a_table_with_balanced_decisions(tmp_path, capsys, model_format):
+    if model_format == "onnx":
+        pytest.importorskip("onnxruntime")
+    run = trained(tmp_path, data={"ignore": ["cost"]}, task={"decision_rule": "balanced"})
+    exported = run.save_model(tmp_path / "model", 0, model_format=model_format)
+    assert (exported / "model.onnx").exists() == (model_format == "onnx")
+    expected = run.predict(tmp_path / "new.csv")
+    assert labels_of_example(exported, tmp_path / "new.csv") == list(expected)
+    assert (run.predict_proba(tmp_path / "new.csv").idxmax(axis=1) != expected).any()  # the rule matters
+    assert len(json.loads((exported / "columns.json").read_text())["decision_offsets"]) == 2
+    assert "hearsay" not in (exported / "example.py").read_text().partition('"""\n\nimport')[2]
+
+    content = content_of(exported)
+    age = json.loads((exported / "columns.json").read_text())["columns"][0]
+    row = np.float32([MARK, (MARK - age["mean"]) / age["deviation"]])
+    for secret in (*(one.tobytes() for one in row), bytes(tmp_path), bytes(ROOT), b"site-packages"):
+        assert secret not in content
+
+
+@pytest.mark.filterwarnings("ignore:.*missing cells")
+def test_a_regression_keeps_the_digits_of_large_labels(tmp_path):
+    run = trained(tmp_path, data={"label": "cost", "ignore": []}, task={"kind": "regression"})
+    found = labels_of_example(run.save_model(tmp_path / "model", 0), tmp_path / "new.csv")
+    np.testing.assert_allclose(found, run.predict(tmp_path / "new.csv"), rtol=0, atol=1e-3)
+
+
+def of_images(module):
+    schema = Schema(
+        form=SampleForm(shape=(1, 4, 4)), labels=LabelCode(kind="classes", num_outputs=3), num_train=9
+    )
+    return Deciding(module, Model(), schema, ())
+
+
+def convolutional():
+    return nn.Sequential(nn.Conv2d(1, 2, 3), nn.BatchNorm2d(2), nn.Dropout(), nn.Flatten(), nn.Linear(8, 3))
+
+
+def test_a_model_of_images_takes_any_batch_size(tmp_path):
+    module = convolutional()
+    save_program(of_images(module), tmp_path)
+    images = torch.rand(33, 1, 4, 4)
+    labels, probabilities = torch.export.load(tmp_path / "model.pt2").module()(images)
+    torch.testing.assert_close(probabilities, module.eval()(images).softmax(1))
+    assert torch.equal(labels, probabilities.argmax(1))
+    assert bytes(Path(__file__).parent) not in content_of(tmp_path)
+
+
+@pytest.mark.optional
+def test_a_model_of_images_in_onnx(tmp_path):
+    runtime = pytest.importorskip("onnxruntime")
+    module = convolutional()
+    save_onnx(of_images(module), tmp_path)
+    images = torch.rand(33, 1, 4, 4)
+    [found] = runtime.InferenceSession(tmp_path / "model.onnx").run(
+        ["probabilities"], {"inputs": images.numpy()}
+    )
+    np.testing.assert_allclose(found, module.eval()(images).softmax(1).detach(), atol=1e-6)
+
+
+class Branching(nn.Linear):
+    """Its path depends on the values of its inputs."""
+
+    def forward(self, x):
+        return super().forward(x.flatten(1) if x.sum() > 0 else -x.flatten(1))
+
+
+class Counting(nn.Linear):
+    """It has a state outside its tensors, which a trace takes for a constant."""
+
+    num_calls = 0
+
+    def forward(self, x):
+        Counting.num_calls += 1
+        return super().forward(x.flatten(1)) * Counting.num_calls
+
+
+@pytest.mark.parametrize("kind", [Branching, Counting])
+def test_a_model_that_cannot_be_traced_leaves_no_program(tmp_path, capsys, kind):
+    with pytest.raises(Untraceable):
+        save_program(of_images(kind(16, 3)), tmp_path)
+    assert not list(tmp_path.iterdir())
+    assert not capsys.readouterr().err
