@@ -60,9 +60,9 @@ class StoredModel:
         if state["layout"] != self._model.layout_hash:
             warn(f"{self._file}: has a model with other tensors, so it is not restored")
             return None
+        self._first = state["first"]
         if self._has_loaded_weights(state):
-            say("the script has loaded trained weights before join, so the stored model is not restored")
-            return None
+            return StoredRounds(rounds=0, air_s=0.0, has_own_checkpoints=True, is_loaded=True)
         self._found = state
         self._has_own_checkpoints = state["has_own_checkpoints"]
         return StoredRounds(
@@ -90,7 +90,8 @@ class StoredModel:
         """Continue from the stored state, and say what that includes; return the first round."""
         found = self._found
         self._found = None
-        self._first = found["first"] if found else _sample(self._model.x)
+        if self._first is None:
+            self._first = _sample(self._model.x)
         aggregation = self._welcome.experiment.aggregation
         if found and not has_returned:
             averager.radio.catch_up(found["air_s"], found["spent_j"])
@@ -163,6 +164,8 @@ def _sample(x: torch.Tensor) -> torch.Tensor:
 
 
 def _describe(device: int, stored: StoredRounds) -> str:
+    if stored.is_loaded:
+        return f"device {device} continues from the weights that a script has loaded before join, at round 0"
     line = f"device {device} continues from the model that was stored after {stored.rounds} rounds"
     if stored.has_own_checkpoints:
         return f"{line}; since the script saves the peer's state, peer.round is 0 until it loads that"

@@ -97,9 +97,7 @@ def export_model(
                 end_token = END if experiment.task.has_problems else None
                 save_checkpoint(module, draft, context=form.shape[0] - 1, end_token=end_token)
         else:
-            tensors = module.state_dict()
-            copies = {name: t.clone().contiguous() for name, t in tensors.items()}
-            save_file(copies, draft / WEIGHTS, metadata=_ownership(run_dir, device, tensors, own_file))
+            _save_state_dict(module, _ownership(run_dir, device, module.state_dict(), own_file), draft)
         if experiment.data.has_encoder:
             save_encoder(experiment.data, schema_of_run(experiment, run_dir), draft)
         if module is not None and has_program:
@@ -115,6 +113,11 @@ def export_model(
         raise BadInput(f"{out}: cannot be written ({first_line(error)})") from error
     finally:
         shutil.rmtree(draft, ignore_errors=True)
+
+
+def _save_state_dict(module: nn.Module, metadata: dict[str, str] | None, folder: Path) -> None:
+    copies = {name: tensor.clone().contiguous() for name, tensor in module.state_dict().items()}
+    save_file(copies, folder / WEIGHTS, metadata=metadata)
 
 
 def _save_graphs(deciding: Deciding, model_format: str, folder: Path) -> bool:

@@ -1,6 +1,7 @@
 """What scripts must agree on before their first round: the optimiser, and the first model."""
 
 from collections.abc import Iterable, Mapping
+from math import inf
 
 import networkx as nx
 
@@ -26,8 +27,12 @@ class ScriptStart:
             self._sources |= dict.fromkeys(part, self._newest(part))
 
     def _newest(self, devices: Iterable[int]) -> int:
-        """Return the lowest device with the most stored rounds; so a server comes before its clients."""
-        return min(devices, key=lambda one: (-self._stored[one].rounds if one in self._stored else 0, one))
+        """Return the lowest device with loaded weights, or else with the most stored rounds.
+
+        So a server comes before its clients.
+        """
+        ranks = {device: -inf if one.is_loaded else -one.rounds for device, one in self._stored.items()}
+        return min(devices, key=lambda device: (ranks.get(device, 0), device))
 
     def first_model(self, device: int) -> FirstModel | None:
         """Return how a device gets its first model: the newest one among those to which it has a path."""

@@ -6,6 +6,8 @@ from pathlib import Path
 
 from node.workloads.decision import class_names
 from node.workloads.images.catalogue import IMAGE_SETS
+from protocol.data.columns import Column
+from protocol.data.dictionary import Declared
 from protocol.data.schema import Schema
 from protocol.experiment.sections.learning import Data
 from protocol.host.notes import note
@@ -19,7 +21,7 @@ def save_description(data: Data, schema: Schema, offsets: tuple[float, ...], fol
     labels = schema.labels
     columns = [one for one in schema.columns if one.num_features]
     content = {
-        "columns": [one.model_dump(mode="json") for one in columns],
+        "columns": [one.model_dump(mode="json") | _reading(one, data, schema) for one in columns],
         "classes": labels.classes,
         "label_offsets": labels.offsets,
         "decision_offsets": offsets,
@@ -27,6 +29,7 @@ def save_description(data: Data, schema: Schema, offsets: tuple[float, ...], fol
         "output_names": class_names(schema),
         "input_shape": schema.form.shape,
         "input_type": schema.form.dtype,
+        "integer_scaling": schema.integer_scaling,
         "input_names": schema.input_names,
         "match_case": data.match_case,
     }
@@ -38,9 +41,22 @@ def save_description(data: Data, schema: Schema, offsets: tuple[float, ...], fol
     has_statistics = {
         "the means, deviations and categories of the columns": bool(columns) and not schema.dictionary,
         "the sizes of the classes": bool(offsets),
+        "the typical size of labels or samples": bool(labels.offsets or schema.integer_scaling),
     }
     if revealed := " and ".join(what for what, is_there in has_statistics.items() if is_there):
         note(f"note: {DESCRIPTION} has no rows, but shows {revealed}")
+
+
+def _reading(column: Column, data: Data, schema: Schema) -> dict[str, object]:
+    """Return what the settings and a data dictionary say about the cells of a column."""
+    field = schema.dictionary.find(column.name) if schema.dictionary else None
+    field = field or Declared(name=column.name, kind="other")
+    return {
+        "missing": (*data.missing, *field.missing),
+        "spellings": dict(field.spellings),
+        "decimal": field.decimal or data.decimal,
+        "date_format": column.date_format or field.date_format or data.date_format,
+    }
 
 
 def save_example(data: Data, schema: Schema, folder: Path) -> None:

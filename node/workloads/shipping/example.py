@@ -3,8 +3,8 @@
 It needs NumPy, and ONNX Runtime if the folder has model.onnx, or else torch. The graph has the network and
 the decision rule. Outside it are the scaling of the columns, in `features`, and the names of the classes.
 
-Unlike `hearsay predict`, this reads only plain cells: numbers without units, dates as in training, and empty
-cells for missing values. It does not know a data dictionary's codes for these.
+Unlike `hearsay predict`, this guesses nothing: it reads commas between cells, numbers without units, and
+dates as in training. A missing value is an empty cell, or a declared code. Other cells raise errors.
 """
 
 import csv
@@ -29,21 +29,40 @@ def key(text: str) -> str:
 
 
 def days(cell: str, date_format: str) -> float:
-    """Return the days since 1970."""
-    moment = datetime.strptime(cell, date_format) if "%" in date_format else datetime.fromisoformat(cell)
-    return moment.replace(tzinfo=UTC).timestamp() / 86_400
+    """Return the days since 1970; a time without a zone is in UTC."""
+    if "%" not in date_format:
+        moment = datetime.fromisoformat(cell)
+    else:
+        clock = "" if ":" in date_format else ("", " %H:%M", " %H:%M:%S")[min(2, cell.count(":"))]
+        moment = datetime.strptime(cell, date_format + clock)
+    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() / 86_400
+
+
+def number(cell: str, decimal: str) -> float:
+    """Return the number in a cell; with a decimal comma, points separate thousands."""
+    x = float(cell.replace(".", "").replace(",", ".") if decimal == "," else cell)
+    if math.isinf(x):
+        raise ValueError(f"{cell} is not finite")
+    return x
 
 
 def features(cell: str, column: dict[str, Any]) -> list[float]:
     """Return the inputs of the model for one cell."""
+    if key(cell) in map(key, column["missing"]):
+        cell = ""
     if column["kind"] == "categories":
-        hits = [float(key(cell) == key(category)) for category in column["categories"]]
+        meant = {key(text): category for text, category in column["spellings"].items()}.get(key(cell), cell)
+        hits = [float(key(meant) == key(category)) for category in column["categories"]]
         if cell and not any(hits):
             sys.stderr.write(f"{column['name']}: the unknown category {cell!r} counts as missing\n")
         return hits
     x = math.nan
     if cell:
-        x = days(cell, column["date_format"]) if column["kind"] == "dates" else float(cell)
+        x = (
+            days(cell, column["date_format"])
+            if column["kind"] == "dates"
+            else number(cell, column["decimal"])
+        )
     trend = float(np.clip(x, *column["limits"])) if column["limits"] else x
     if column["log_unit"]:
         trend = math.log1p((trend - column["limits"][0]) / column["log_unit"])

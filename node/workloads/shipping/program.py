@@ -52,14 +52,15 @@ class Deciding(nn.Module):
 
 
 def save_program(deciding: Deciding, folder: Path) -> None:
-    """Write the program of `torch.export`; raises Untraceable or OSError."""
+    """Write the program of `torch.export`; raises Untraceable."""
     with _tracing(folder / PROGRAM) as file:
-        torch.export.save(_traced(deciding), file)
-        _compare(deciding, torch.export.load(file).module())
+        program = _traced(deciding)
+        _compare(deciding, program.module())
+        torch.export.save(program, file)
 
 
 def save_onnx(deciding: Deciding, folder: Path) -> None:
-    """Write the graph for ONNX Runtime; raises Untraceable or OSError."""
+    """Write the graph for ONNX Runtime; raises Untraceable."""
     import onnxruntime
 
     with _tracing(folder / ONNX) as file:
@@ -80,8 +81,6 @@ def _tracing(file: Path) -> Iterator[Path]:
     try:
         with warnings.catch_warnings(action="ignore"), redirect_stderr(StringIO()), torch.no_grad():
             yield file
-    except OSError:
-        raise
     except Exception as error:  # a custom model may raise anything
         for written in file.parent.glob(f"{file.name}*"):  # a large ONNX model has a second file
             written.unlink()
@@ -99,6 +98,9 @@ def _traced(deciding: Deciding) -> torch.export.ExportedProgram:
     example = _synthetic(deciding.schema, TRACED_BATCH)
     batch = torch.export.Dim.DYNAMIC
     program = torch.export.export(deciding.eval(), (example,), dynamic_shapes=({0: batch},), strict=False)
+    for name, constant in program.constants.items():
+        if isinstance(constant, torch.Tensor):  # a slice would be saved with all that it was cut from
+            program.constants[name] = constant.clone()
     graphs = [one.graph for one in program.graph_module.modules() if isinstance(one, torch.fx.GraphModule)]
     for node in (node for graph in graphs for node in graph.nodes):
         node.meta.pop("stack_trace", None)

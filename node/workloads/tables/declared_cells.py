@@ -190,10 +190,8 @@ def _quantities(parser: "_Parser", field: Declared, *, is_label: bool) -> _Read:
     cells = pa.array([_iso(day) for day in x], pa.string()) if field.kind == "dates" else pa.array(x)
     is_many = num_odd > max(FEW_ODD_CELLS, min(MAX_ODD_FEATURES * num_filled, num_telling / 2))
     are_tails = 0 < num_odd <= MAX_TAILS * num_filled and not (is_many or is_label or is_unread.any())
-    if (are_tails or not num_odd) and (doubt := _doubt(parser, field, x)):
-        return _Read(field.name, cells, *doubt)
     if are_tails:
-        return _Read(field.name, cells, num_in_tails=num_odd)
+        return _Read(field.name, cells, *_doubt(parser, field, x), num_in_tails=num_odd)
     if num_odd:
         finding = (
             f"{num_odd:,} of {num_filled:,} cells have {parser.examples(is_odd)}, and the dictionary has "
@@ -209,22 +207,22 @@ def _quantities(parser: "_Parser", field: Declared, *, is_label: bool) -> _Read:
                 f"all {num_filled:,} cells are within {largest:g} of 0, and the dictionary has {declared}"
             )
             return _Read(field.name, cells, finding, "check their unit")
-    return _Read(field.name, cells, is_empty=not num_filled)
+    return _Read(field.name, cells, *_doubt(parser, field, x), is_empty=not num_filled)
 
 
-def _doubt(parser: "_Parser", field: Declared, x: Floats) -> tuple[str, str] | None:
-    """Return the finding and its effect if numbers within their range may not mean what they were read as."""
+def _doubt(parser: "_Parser", field: Declared, x: Floats) -> tuple[str, str]:
+    """Return a finding and its effect if numbers may not mean what they were read as; else empty texts."""
     if field.is_whole and (is_fraction := x % 1 > 0).any():
         return (
             f"{is_fraction.sum():,} cells have {parser.examples(is_fraction)}, which are no integers",
             "they count as fractions; if they have separators of thousands, declare its groupChar",
         )
-    if field.kind == "numbers" and field.date_format and not field.date_format.startswith("%H:%M"):
+    if field.kind == "numbers" and field.date_format and ":" not in field.date_format:
         return (
             f"the format {shown(field.date_format)} of its times is not used",
             "numbers count as hours; write the cells as 14:30",
         )
-    return None
+    return "", ""
 
 
 def _are_most(num_odd: int, num_filled: int) -> bool:

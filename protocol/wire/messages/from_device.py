@@ -104,6 +104,8 @@ class StoredRounds(Message):
     air_s: Annotated[float, Field(ge=0, allow_inf_nan=False)]
     has_own_checkpoints: bool
     """Whether the script has saved the state of its peer; it then chooses the round by loading that."""
+    is_loaded: bool = False
+    """Whether the script has joined with weights from a checkpoint of its own, which replace that model."""
 
 
 class Ready(Message):

@@ -34,7 +34,7 @@ def stopped(tmp_path):
 )
 def test_only_a_checkpoint_wins_over_the_stored_model(stopped, tmp_path, x, is_restored):
     found = process(x).find(tmp_path)
-    assert (found and found.rounds) == (7 if is_restored else None)
+    assert (found.rounds, found.is_loaded) == ((7, False) if is_restored else (0, True))
 
 
 def test_another_run_starts_anew(stopped, tmp_path):

@@ -14,11 +14,14 @@ from torch import nn
 
 import hearsay
 from node.workloads.shipping.program import Deciding, Untraceable, save_onnx, save_program
+from node.workloads.tables.table import encode_rows
 from protocol.data.labels import LabelCode
 from protocol.data.schema import SampleForm, Schema
+from protocol.data.stored import read_schema, with_decoding
 from protocol.experiment.sections.learning import Model
 from tests.simulation.hospitals import Hospitals
 from tests.support import ROOT
+from tests.support.dictionaries import write_dictionary
 
 MARK = 77.125
 
@@ -141,3 +144,61 @@ def test_a_model_that_cannot_be_traced_leaves_no_program(tmp_path, capsys, kind)
         save_program(of_images(kind(16, 3)), tmp_path)
     assert not list(tmp_path.iterdir())
     assert not capsys.readouterr().err
+
+
+class Centring(nn.Linear):
+    """It keeps the first row of a table in a plain attribute."""
+
+    def __init__(self, table):
+        super().__init__(16, 3)
+        self.centre = table[0]
+
+    def forward(self, x):
+        return super().forward(x.flatten(1) - self.centre)
+
+
+def test_a_slice_does_not_bring_its_table(tmp_path):
+    table = torch.rand(100, 16)
+    save_program(of_images(Centring(table)), tmp_path)
+    content = content_of(tmp_path)
+    assert table[0].numpy().tobytes() in content
+    assert table[90].numpy().tobytes() not in content
+
+
+def test_the_example_reads_declared_codes_and_formats(tmp_path):
+    fields = [
+        {
+            "name": "age",
+            "type": "number",
+            "constraints": {"minimum": 0, "maximum": 120},
+            "missingValues": ["-9"],
+        },
+        {"name": "smokes", "type": "boolean"},
+        {
+            "name": "seen",
+            "type": "datetime",
+            "constraints": {"minimum": "2024-01-01", "maximum": "2024-03-01"},
+        },
+        {"name": "outcome", "type": "string", "constraints": {"enum": ["well", "ill"]}},
+    ]
+    rows = [
+        {
+            "age": -9 if k % 7 == 0 else 30 + k,
+            "smokes": k % 2,
+            "seen": f"2024-02-{1 + k % 28:02}T08:00:00+09:00",
+        }
+        | {"outcome": ("well", "ill")[k % 2]}
+        for k in range(60)
+    ]
+    sites = Hospitals(tmp_path)
+    write_dictionary(sites.hub / "dictionary.json", fields)
+    for site in range(2):
+        file = sites.write(site, rows)
+    sites.run(data={"schema_from": "dictionary.json", "ignore": []})
+    run = hearsay.load(sites.folders[0])
+    example = runpy.run_path(str(run.save_model(tmp_path / "model", 0) / "example.py"))
+    columns = example["DESCRIBED"]["columns"]
+    found = [[x for one in columns for x in example["features"](str(row[one["name"]]), one)] for row in rows]
+    schema = read_schema(run.folder)
+    expected, _ = encode_rows(file, schema.columns, with_decoding(run.experiment.data, schema))
+    np.testing.assert_allclose(found, expected, atol=1e-5)
