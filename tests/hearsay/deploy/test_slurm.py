@@ -288,8 +288,7 @@ def test_scripts_survive_a_stop_of_the_whole_job(cluster, name, rounds):
             process.send_signal(signal.Signals[f"SIG{name}"])
     assert cluster.wait_for_end(job) != "COMPLETED"
     wait_until(lambda: not cluster.processes(SLURM_JOB_ID=job))
-    cluster("scontrol", "requeue", job)
-    cluster("scontrol", "update", f"JobId={job}", "StartTime=now")
+    job = cluster.submit("--nodes=1")  # Slurm refuses a job that is requeued in the second of its end
     assert cluster.wait_for_end(job) == "COMPLETED", cluster.output(job)
     assert f"stored after {rounds} rounds" in cluster.output(job)
     assert_counted_each_round(folder / "run", 2)
