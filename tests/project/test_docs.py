@@ -113,7 +113,8 @@ def test_named_keys_exist(page):
         known |= RENAMED_KEYS.keys()
     for span in (*spans, *settings):
         if named := re.fullmatch(rf"((?:{sections})\.[a-z][a-z_.]*)(?: ?=.*)?", span):
-            assert named[1] in known or named[1].endswith((".md", ".json")), span
+            is_file = named[1].endswith((".md", ".json", ".safetensors", ".onnx"))
+            assert named[1] in known or is_file, span
 
 
 @pages
