@@ -15,7 +15,7 @@ from protocol.host.storage.user_folders import expand_home
 PROJECT = Path("/experiments")
 """Where containers see the folder of the experiment file."""
 _CLOSED = tuple(
-    map(Path, ("/runs", "/key", "/alive", "/payloads", "/caches", "/opt/hearsay", "/proc", "/sys"))
+    Path("/", name) for name in ("runs", "key", "alive", "payloads", "caches", "opt/hearsay", "proc", "sys")
 )
 """Folders of a container into which nothing can be mounted."""
 _SYSTEM = ("/bin", "/dev", "/etc", "/lib", "/lib64", "/sbin", "/tmp", "/usr/bin", "/usr/lib")  # noqa: S108

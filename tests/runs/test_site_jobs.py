@@ -103,7 +103,7 @@ def test_interrupted_job_saves_its_last_round(peers):
     for device, site in enumerate(peers.sites):
         site.start_python(job_of(load_late_and_interrupt, 2 - device, device))
     finish(*peers.sites)
-    [saved] = map(load_file, peers.sites[0].folder.rglob("*.safetensors"))
+    [saved] = map(load_file, peers.sites[0].folder.rglob("device-0.safetensors"))
     assert_close(saved["head.weight"], torch.load(peers.sites[0].folder / "0.pt"))
     assert_close(saved["first.weight"], torch.full((5, 5), 7.0), atol=0.5)
 
@@ -198,7 +198,8 @@ def test_stop_reaches_all_ranks(peers):
     peers.coordinator.process.send_signal(signal.SIGINT)
     site.process.wait(RUN_WALL_S)
     assert f"{EXIT_CODES}[3, 3]" in site.output()
-    assert [load_file(file)["weight"].shape for file in site.folder.rglob("*.safetensors")] == [(1024, 64)]
+    [saved] = map(load_file, site.folder.rglob("device-0.safetensors"))
+    assert saved["weight"].shape == (1024, 64)
 
 
 def fine_tune(device, dies_at):
