@@ -22,7 +22,8 @@ def keeping_run_status(folder: RunFolder) -> Iterator[None]:
             yield
             keeper.update(state=folder.history.ended.how, round=folder.history.num_rounds)
     except Exception as error:
-        has_failed = folder.history.has_ended or not isinstance(error, BadInput | Interrupted)
+        has_ended = folder.history.has_ended and not folder.is_rewinding  # not the end before a resume
+        has_failed = has_ended or not isinstance(error, BadInput | Interrupted)
         raise
     finally:
         if not has_failed:
