@@ -20,7 +20,7 @@ def save_description(data: Data, schema: Schema, offsets: tuple[float, ...], fol
     """Write the description, and say if it has statistics of the data; offsets: of the decision rule."""
     labels = schema.labels
     columns = [one for one in schema.columns if one.num_features]
-    content = {
+    content: dict[str, object] = {
         "columns": [one.model_dump(mode="json") | _reading(one, data, schema) for one in columns],
         "classes": labels.classes,
         "label_offsets": labels.offsets,
