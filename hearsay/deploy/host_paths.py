@@ -18,7 +18,7 @@ HOST_RUNS = "HEARSAY_HOST_RUNS"
 HOST_FOLDER = "HEARSAY_HOST_FOLDER"
 """These two variables name the folders of the runs and of the experiment on the host."""
 HOST_MOUNTS = "HEARSAY_HOST_MOUNTS"
-"""This variable has `HostPaths.mounts` as JSON."""
+"""The environment variable that maps each mount's path in the containers to that on the host, as JSON."""
 RUNS = "/runs"
 EXPERIMENTS = "/experiments"
 RECENT_CHARACTERS = 4096

@@ -204,7 +204,7 @@ class ScriptModel(FlatModel):
         return self._constants() | {name: tensors[name] for name in self.roles.local}
 
     def restore_(self, x: torch.Tensor, unshared: Mapping[str, torch.Tensor]) -> None:
-        """Give the script a stored model; unshared: from `unshared_tensors`."""
+        """Load stored weights into the script's model: the averaged vector x, and the tensors outside it."""
         self.x.detach().copy_(x)
         tensors = named_tensors(self.module) | self.frozen.tensors()
         for name, saved in unshared.items():

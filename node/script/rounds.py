@@ -109,11 +109,11 @@ class ScriptRounds:
         self.save: Callable[[], object] = tuple
         self.stored: StoredModel | None = None
         self.overrun: Overrun | None = None
-        """Only a restarted script has one."""
+        """Drops the steps of a restarted script after its neighbours have ended; None for other scripts."""
 
     @property
     def round(self) -> int:
-        """The rounds that the script's loop has ended."""
+        """The value of `peer.round`: the exchanged rounds, and those that a restarted script has dropped."""
         return self.rounds_done + (self.overrun.num_rounds if self.overrun else 0)
 
     def begin(self, round_: int, *, has_returned: bool, terms: StartTerms) -> None:

@@ -23,7 +23,7 @@ from protocol.wire.messages.from_device import StoredRounds
 
 SAMPLE_SIZE = 4096
 MAX_CHECKPOINT_DISTANCE = 0.9
-"""From the stored model, relative to that of the run's first model."""
+"""Weights are a checkpoint below this distance from the stored model, with the run's first model at 1."""
 
 
 class StoredModel:
@@ -38,7 +38,7 @@ class StoredModel:
         self._found: State | None = None
         """What an earlier process has stored, until the run has begun."""
         self._rounds = 0
-        """Those of the last model that this process has stored or begun with."""
+        """The number of rounds of the last model that this process has stored or begun with."""
         self._has_own_checkpoints = False
         self._first: torch.Tensor | None = None
         """A sample of the model with which the run began."""
@@ -126,7 +126,7 @@ class StoredModel:
                 self._write(averager, rounds, x)
 
     def remove(self) -> None:
-        """Remove the file of a device that has finished, so that its next start is a new one."""
+        """Remove the stored model of a finished script, so that its next start begins a new run."""
         if self._file:
             with suppress(OSError):
                 self._file.unlink()

@@ -75,7 +75,7 @@ class Reducer:
         self._followers: set[int] = set()
         """Neighbours that this device has passed since the last reduction; they still wait in their call."""
         self._driven: set[int] = set()
-        """Waiting neighbours whose last notice has said that others still train."""
+        """Neighbours that wait in a collective call, but have said that devices beyond them still train."""
         peers.on_notice = self._receive
 
     @property

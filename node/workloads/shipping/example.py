@@ -47,7 +47,7 @@ def number(cell: str, decimal: str) -> float:
 
 
 def features(cell: str, column: dict[str, Any]) -> list[float]:
-    """Return the inputs of the model for one cell."""
+    """Return the features that one cell of a table gives, scaled as in training."""
     if key(cell) in map(key, column["missing"]):
         cell = ""
     if column["kind"] == "categories":

@@ -75,7 +75,7 @@ def save_onnx(deciding: Deciding, folder: Path) -> None:
 
 @contextmanager
 def _tracing(file: Path) -> Iterator[Path]:
-    """Silence the exporters, which log pages for a model that they cannot trace, and remove a failed file."""
+    """Silence the long logs of an export by torch; on an error, remove the file and raise Untraceable."""
     before = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:

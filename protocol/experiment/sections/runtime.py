@@ -15,7 +15,7 @@ BUCKET_BYTES = 8 * 2**20
 HEARTBEAT_WALL_S = 3.0
 """Longest time until a device in long work notices a stop, and by default between its heartbeats."""
 MAX_LATE_SHARE = 0.1
-"""With `device.compute = "wall"`, a round is late if it exceeds its simulated time by more than this."""
+"""With `device.compute = "wall"`: the share by which a round may outlast its simulated time."""
 
 
 class Transport(Section):

@@ -228,7 +228,7 @@ class FirstModel(Message):
     frozen_hash: str | None
     """Hash of the frozen weights that all devices have; None: they differ, and travel with the model."""
     root: NonNegativeInt = 0
-    """The source where the transport broadcasts to all devices."""
+    """The device that broadcasts its model to all others, with the transports gloo and nccl."""
     stored: StoredRounds | None = None
     """The source's model, if it continues an interrupted run."""
 
