@@ -5,6 +5,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from node.averager import Averager
+from node.conclusion import Conclusion
 from node.final_model import FinalModel
 from node.local_training import LocalTraining
 from node.overlap import end_round_overlapped
@@ -21,6 +22,7 @@ class Agent:
     averager: Averager
     final_model: FinalModel
     records: RoundRecords
+    conclusion: Conclusion
     exchanging: Callable[[], AbstractContextManager[None]]
     """Returns the context of an exchange. If devices share a process, it saves swapping their globals."""
 
@@ -51,4 +53,5 @@ class Agent:
             self.records.record(round_, learned, outcome)
 
         with self.records.ending():
+            self.conclusion.before_leaving(self.records.rounds_done)  # any final rounds on all rows
             averager.end(self.records.rounds_done, leaves=bool(averager.planner.leave_reason))

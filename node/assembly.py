@@ -12,6 +12,7 @@ from node.agent import Agent
 from node.aggregation.collective.final_average import FinalAverage
 from node.aggregation.duties import Duties
 from node.agreed_data import AgreedData, has_own_test, load_agreed_data
+from node.conclusion import Conclusion
 from node.connecting import Session
 from node.control.control import Leave, Terminated
 from node.control.earlier_models import fetch_teacher, open_start_files
@@ -22,7 +23,7 @@ from node.custom_components import has_custom_exchange, try_averaging_parts
 from node.final_model import FinalModel
 from node.host.checkpoint import Stateful
 from node.host.processor import prepare_cuda, select_processor
-from node.host.turns import of_worker, once, pass_turn, without_globals
+from node.host.turns import of_worker, once, without_globals
 from node.learning.global_state.device_globals import SharedArrays, require_own_tensors, separate_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
@@ -42,9 +43,7 @@ from node.records.mean_model import MeanModelClient
 from node.records.outputs import save_sample
 from node.records.privacy_ledger import PrivacyLedger
 from node.round_records import RoundRecords
-from node.site.comparison import judge_model
 from node.site.privacy_limits import Allowance, check_epsilon
-from node.site.verdict import Verdict
 from node.validation.best_round import BestRound
 from node.validation.personal import PersonalModels, remove_verdict
 from node.workloads.data.datasets import forget_data
@@ -69,7 +68,6 @@ from protocol.stored.earlier_run import MISSING_MODEL_REMEDY
 from protocol.stored.fixed_schema import require_same_encoding
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import Done
-from protocol.wire.messages.validation import SiteVerdict
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,7 +92,6 @@ class _Learner:
 class _Ending:
     """How the rounds of a device have ended."""
 
-    verdict: SiteVerdict | None = None
     is_terminated: bool = False
     """Whether a signal has stopped the device."""
     is_orphaned: bool = False
@@ -117,8 +114,8 @@ def _run_device(session: Session[Supervisor], heartbeats: Heartbeats) -> None:
     with _join_run(replace(session, welcome=welcome), learner, heartbeats) as participant:
         agent = _create_agent(participant, learner)
         _start_or_resume(participant, agent.records, learner)
-        ending = _run_rounds(participant, agent, learner)
-        done = _finish(participant, agent.records, learner, ending.verdict)
+        ending = _run_rounds(participant, agent)
+        done = _finish(participant, agent, learner)
     if session.place.is_site:
         _require_success(done, ending, session.place.folder)
 
@@ -248,6 +245,14 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
         averager=participant.averager,
         final_model=final_model,
         records=_create_records(participant, learner, checkpoints, final_model.best_round),
+        conclusion=Conclusion(
+            participant=participant,
+            share=learner.data.share,
+            task=learner.task,
+            schema=learner.data.schema,
+            personal=learner.personal,
+            exchanging=exchanging,
+        ),
         exchanging=exchanging,
     )
 
@@ -349,7 +354,7 @@ def _start_or_resume(participant: Participant, records: RoundRecords, learner: _
         say(f"device {device} continues after round {records.rounds_done}/{experiment.rounds}")
 
 
-def _run_rounds(participant: Participant, agent: Agent, learner: _Learner) -> _Ending:
+def _run_rounds(participant: Participant, agent: Agent) -> _Ending:
     """Run the remaining rounds and give any verdict, unless the device is stopped before."""
     shared = of_worker(SharedArrays)
     try:
@@ -359,9 +364,7 @@ def _run_rounds(participant: Participant, agent: Agent, learner: _Learner) -> _E
         return _break_off(participant, agent.records.rounds_done, reason)
     if shared:
         shared.warn_of_changes()
-    has_ended_alone = participant.averager.alone_after(agent.records.rounds_done) is not None
-    if learner.personal and learner.model.is_finite and not has_ended_alone:
-        return _Ending(verdict=_give_verdict(participant, learner.personal))
+    agent.conclusion.after_leaving(agent.records.rounds_done)
     return _Ending()
 
 
@@ -377,23 +380,22 @@ def _break_off(participant: Participant, rounds_done: int, reason: Leave) -> _En
     return ending
 
 
-def _finish(
-    participant: Participant, records: RoundRecords, learner: _Learner, verdict: SiteVerdict | None
-) -> Done:
+def _finish(participant: Participant, agent: Agent, learner: _Learner) -> Done:
     """Store the model, report the result, and wait until the other devices no longer need this one."""
     welcome = participant.welcome
-    place = participant.session.place
+    records = agent.records
+    conclusion = agent.conclusion
     leave_reason = participant.averager.planner.leave_reason
-    has_finished = bool(leave_reason) or records.rounds_done == welcome.experiment.rounds
-    judge = partial(judge_model, place, welcome, learner.data.schema, learner.model, learner.data.share.test)
+    has_all_rounds = bool(leave_reason) or records.rounds_done == welcome.experiment.rounds
+    has_finished = has_all_rounds and not conclusion.is_broken_off
     inspect = partial(_inspect_model, learner.model, learner.trainer, participant.files)
     return participant.finish(
         records.rounds_done,
         has_finished=has_finished,
-        why_early=leave_reason,
+        why_early=leave_reason if has_finished else "",
         best_round=records.best_round.trained_round if records.best_round and has_finished else None,
-        site_verdict=verdict,
-        judge=judge if place.is_site else Verdict,
+        site_verdict=conclusion.verdict,
+        judge=conclusion.compare,
         on_saved=inspect if welcome.device == 0 else tuple,
         attend=records.mean_model.evaluate_after_run if records.mean_model and has_finished else tuple,
     )
@@ -406,28 +408,6 @@ def _require_success(done: Done, ending: _Ending, folder: Path | None) -> None:
     if ending.is_orphaned:
         raise Leave(f"device {done.device} has not finished the run (runtime.coordinator_grace_s)")
     require_exchange(done, folder)
-
-
-def _give_verdict(participant: Participant, personal: PersonalModels) -> SiteVerdict | None:
-    """Judge the common model after the last round; return the verdict if it may leave the device."""
-    session = participant.session
-
-    def attend() -> None:
-        participant.transport.serve_links()  # a neighbour may still lack the last frames
-        pass_turn()
-
-    participant.status.update(state="finishing")
-    if session.place.folder:
-        say("training alone and fine-tuning, to see whether joining has helped")
-    try:
-        verdict = personal.judge(participant.files.own_folder, attend)
-    except Leave:
-        warn("the run was stopped before its verdict; the common model is complete")
-        return None
-    if session.place.folder:
-        for line in verdict.lines():
-            say(line)
-    return session.gate.release_verdict(verdict, personal.scorer.smallest_class)
 
 
 def _inspect_model(model: FlatModel, trainer: Trainer, files: RunFiles) -> None:

@@ -58,9 +58,12 @@ class RoundRecords:
         if leaves and self.experiment.runtime.checkpoint_every:
             # The others continue without this device, also after an interruption.
             self.checkpoints.save(self.rounds_done)
+        mean_model = self.mean_model if leaves else None
+        if mean_model and self.experiment.has_final_rounds:  # these learn the test rows
+            mean_model.leave(self.rounds_done)
         yield
-        if leaves and self.mean_model:
-            self.mean_model.leave(self.rounds_done)
+        if mean_model and not self.experiment.has_final_rounds:
+            mean_model.leave(self.rounds_done)
 
     def _is_evaluated(self, round_: int, learned: LocalUpdate) -> bool:
         """Return whether an evaluation is due after a round."""

@@ -17,6 +17,7 @@ from protocol.host.storage.user_folders import stand_in_for_account
 from protocol.metrics import serving_metrics
 from protocol.stored.remembered_policy import open_site_policy
 from protocol.stored.site import status_folder
+from protocol.wire.messages.from_device import Done
 
 
 def run_site(arguments: list[str] | None = None) -> int:
@@ -54,7 +55,7 @@ def _run(args: argparse.Namespace, terminated: Termination) -> int:
         if past.ended_alone:
             if past.saved_rounds == setup.experiment.rounds:
                 raise supervisor.no_run_left(f"device {setup.device} has done all rounds")
-        elif done and done.parameters and (done.why_early or done.rounds == setup.experiment.rounds):
+        elif done and done.parameters and _is_finished(done, setup.experiment.rounds):
             sys.stderr.write(f"hearsay: {setup.run_id} is finished; the model is in {place.folder}\n")
             own_status().update(state="finished", run_id=setup.run_id, device=setup.device, round=done.rounds)
             return 0
@@ -62,6 +63,11 @@ def _run(args: argparse.Namespace, terminated: Termination) -> int:
         progress.joined()
         supervisor.on_report = progress.report
         return run_and_report(session) or terminated.exit_code
+
+
+def _is_finished(done: Done, planned_rounds: int) -> bool:
+    """Return whether a device has nothing left to do; final rounds may still follow its last round."""
+    return bool(done.why_early) or (done.rounds == planned_rounds and not done.was_stopped)
 
 
 if __name__ == "__main__":

@@ -306,7 +306,8 @@ class Neighbourhood:
             self._starters[self.device] = self.own
             self.num_changes += 1
         running = self._in_phase("running")
-        if self.own.saved_rounds == self.experiment.rounds:  # it only has to store its model
+        has_all_rounds = self.own.saved_rounds == self.experiment.rounds
+        if has_all_rounds and not self.experiment.has_final_rounds:  # it only has to store its model
             self._begin({self.device: self.own}, joins=False)
             self.enter("done")
         elif inviting := [d for d in running if self._living[d].presence.awaits_first_round]:

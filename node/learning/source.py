@@ -128,10 +128,16 @@ class Share:
     """The group of each validation sample, counted from 0; None unless the data have several groups."""
     test_groups: Indices | None = None
     """The same for the test samples."""
+    all_rows: SampleSource | None = None
+    """For final rounds: the training samples together with those that were held out."""
 
     def on(self, processor: torch.device) -> "Share":
         """Return the share with its batches on a processor."""
         validation = self.validation.on(processor) if self.validation else None
         return replace(
-            self, train=self.train.on(processor), test=self.test.on(processor), validation=validation
+            self,
+            train=self.train.on(processor),
+            test=self.test.on(processor),
+            validation=validation,
+            all_rows=self.all_rows.on(processor) if self.all_rows else None,
         )

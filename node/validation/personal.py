@@ -25,6 +25,7 @@ from node.learning.source import Share
 from node.learning.supervised import Regression
 from node.learning.task import Task
 from node.learning.training import Trainer
+from node.validation.final_rounds import AllRows, for_fine_tuning
 from node.validation.ridge import ridge_predictions
 from node.validation.scores import VerdictScores
 from node.validation.site_scaling import input_scaling, output_scaling
@@ -60,6 +61,8 @@ class PersonalModels:
         self._task = task
         self._schema = schema
         self._initial = model.copy_state()
+        self._stored: tuple[Path, SiteVerdict, _Trained] | None = None
+        """The personal model in use, with its folder and verdict."""
         # An import sends no heartbeats. During the verdict, a busy host would count as lost.
         import_module("sklearn.linear_model")
         section = welcome.experiment.task
@@ -77,7 +80,6 @@ class PersonalModels:
         """
         experiment = self._welcome.experiment
         alone = experiment.training.model_copy(update={"proximal": 0.0})
-        slower = {"learning_rate": alone.learning_rate / 2, "schedule": "cosine", "warmup_steps": 0}
         tuning_rounds = ceil(FINE_TUNING_SHARE * experiment.rounds)
         inputs = input_scaling(self._share.train, self._schema.columns)
         common = self._model.copy_state()
@@ -85,7 +87,7 @@ class PersonalModels:
             models: dict[Candidate, _Trained] = {
                 "alone": self._train(self._initial, self._scaling(inputs), alone, experiment.rounds, attend),
                 "common": self._train(common, {}, alone, 0, attend),
-                "fine-tuned": self._train(common, {}, alone.model_copy(update=slower), tuning_rounds, attend),
+                "fine-tuned": self._train(common, {}, for_fine_tuning(alone), tuning_rounds, attend),
             }
             errors: dict[Candidate, torch.Tensor] = {"constant": self.scorer.errors_of_constant()}
             if (
@@ -97,7 +99,28 @@ class PersonalModels:
             verdict = self._verdict(errors, joined, in_use=self._choose(models, "fine-tuned", "alone"))
             if folder is not None and self._store(folder, verdict, models[verdict.in_use]):
                 return verdict
+            self._stored = None
             return self._verdict(errors, "common", in_use="common")
+        finally:
+            self._model.load_state_dict(common)
+
+    def learn_all_rows(self, attend: Callable[[], object]) -> None:
+        """Give a personal model in use its final rounds, and store it again. Raises Leave."""
+        if self._stored is None:
+            return
+        folder, verdict, chosen = self._stored
+        common = self._model.copy_state()
+        try:
+            self._model.load_state_dict(chosen.state)
+            with with_own_scaling(self._model.module, chosen.scaling):
+                steps = AllRows(self._welcome, self._model, self._share, self._scaled_task(chosen.scaling))
+                for round_ in range(self._welcome.experiment.validation.final_rounds):
+                    steps.train(round_)
+                    attend()
+            if self._model.is_finite:
+                self._store(folder, verdict, chosen._replace(state=self._model.copy_state()))
+            else:
+                warn("the final rounds of the personal model have diverged, so it lacks them")
         finally:
             self._model.load_state_dict(common)
 
@@ -136,11 +159,7 @@ class PersonalModels:
         attend: Callable[[], object],
     ) -> _Trained:
         """Train without exchanges, and return the model with the lowest validation loss."""
-        task = self._task
-        if OUTPUTS in scaling and isinstance(task, Regression) and task.deviations is not None:
-            deviations = task.deviations * scaling[OUTPUTS][1].to(task.deviations)
-            task = copy(task)
-            task.deviations = deviations
+        task = self._scaled_task(scaling)
         module = self._model.module
         self._model.load_state_dict(start)
         with with_own_scaling(module, scaling):
@@ -155,6 +174,15 @@ class PersonalModels:
                 self._chooser.brier_scores(module) if self._chooser else None,
                 self.scorer.errors_of(module, offsets),
             )
+
+    def _scaled_task(self, scaling: OwnScaling) -> Task:
+        """Return the task whose loss is relative to the site's own scale of the labels."""
+        task = self._task
+        if OUTPUTS in scaling and isinstance(task, Regression) and task.deviations is not None:
+            deviations = task.deviations * scaling[OUTPUTS][1].to(task.deviations)
+            task = copy(task)
+            task.deviations = deviations
+        return task
 
     def _fit_(
         self,
@@ -223,6 +251,7 @@ class PersonalModels:
                     atomic_file(folder / personal_file(device), flushed=True) as draft,
                 ):
                     save_model(self._model, draft, metadata, is_personal=True)
+                self._stored = (folder, verdict, chosen)
             with atomic_file(folder / verdict_file(device), flushed=True) as draft:
                 draft.write_text(verdict.model_dump_json(indent=2) + "\n", encoding="utf-8")
         except (OSError, SafetensorError) as error:

@@ -10,8 +10,8 @@ from protocol.experiment.experiment import Experiment
 
 
 def keeps_last_checkpoint(experiment: Experiment) -> bool:
-    """Say whether devices save their state after the last round, for more rounds or for a verdict."""
-    is_of_use = experiment.has_verdict or not prevents_extension(experiment)
+    """Say whether devices save their state after the last round, for more rounds or for what follows it."""
+    is_of_use = experiment.has_verdict or experiment.has_final_rounds or not prevents_extension(experiment)
     return experiment.runtime.checkpoint_every != 0 and is_of_use
 
 

@@ -145,6 +145,11 @@ class UncheckedExperiment(Section):
         return self.validation.is_on and self.validation.verdict and has_others
 
     @property
+    def has_final_rounds(self) -> bool:
+        """Whether the models learn their validation and test rows after they have been scored."""
+        return self.validation.is_on and self.validation.final_rounds > 0 and not self.is_evaluation
+
+    @property
     def scales_labels(self) -> bool:
         """Whether model and loss use the mean and the standard deviation of the labels."""
         can_scale = self.model.kind == "tabular" or (self.model.kind == "mlp" and self.model.scale_labels)

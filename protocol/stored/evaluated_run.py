@@ -39,6 +39,11 @@ def evaluated_data(experiment: Experiment) -> StoredData:
         )
         if (file := experiment.data.test_file) and file == earlier.data.file:
             warnings.append(f"test rows may have been training rows: {place} has trained on {file}")
+        elif has_learned_test_rows(earlier) and not file:
+            warnings.append(
+                f"test rows may have been training rows: {place} has learned its own in final rounds; "
+                "put new rows in data.test_file"
+            )
     with suppress(BadInput):
         ran, asked = (dict(without_files(one).model) for one in (stored_experiment(folder), experiment))
         warnings += [
@@ -49,6 +54,11 @@ def evaluated_data(experiment: Experiment) -> StoredData:
     notes = (f"columns, classes and scaling: as in {folder}",)
     schema = data.encoding.model_copy(update={"notes": notes, "warnings": tuple(warnings)})
     return data.model_copy(update={"fingerprints": safe, "encoding": schema})
+
+
+def has_learned_test_rows(experiment: Experiment) -> bool:
+    """Return whether the final rounds of a run have trained on its test rows."""
+    return experiment.has_final_rounds and not (experiment.data.test or experiment.data.test_file)
 
 
 def start_folder(experiment: Experiment) -> Path:

@@ -119,6 +119,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Whether each device has a data file, and is tested only on samples of its own."""
     best_round: int | None = None
     """With validation: the round of the final models, counted from 1; of isolated devices, the latest."""
+    final_rounds: int = 0
+    """With `validation.final_rounds`: the rounds on all rows that have followed these scores and costs."""
     verdicts: dict[int, SiteVerdict] = {}
     """With `validation.verdict`: whether joining has helped, for each device that has reported it."""
     models_in_use: dict[int, Candidate] = {}

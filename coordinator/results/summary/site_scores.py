@@ -32,6 +32,8 @@ def verdict_tables(summary: SummaryFields) -> list[Table]:
     """Return a table for each metric of the verdicts."""
     tables = []
     caption = "* used by hearsay predict"
+    if summary.final_rounds:
+        caption += f", after {summary.final_rounds:,} further rounds on all rows"
     if any(verdict.is_continued for verdict in summary.verdicts.values()):
         caption += f"\n{CONTINUED}"
     if poor := [device for device, verdict in summary.verdicts.items() if verdict.is_poor]:

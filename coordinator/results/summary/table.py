@@ -296,6 +296,8 @@ def _validation_rows(summary: SummaryFields) -> Rows:
     if summary.best_round is not None:
         rows["best round, by validation"] = lambda s: or_dash(s.best_round, ",")
         rows["validation loss, mean"] = lambda s: or_dash(s.metrics_mean.get(VALIDATION_LOSS), ".4f")
+    if summary.final_rounds:
+        rows["rounds on all rows, after these scores"] = lambda s: f"{s.final_rounds:,}"
     return rows
 
 

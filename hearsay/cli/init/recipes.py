@@ -20,6 +20,9 @@ MIN_CLASS_SIZE = 3
 MAX_COMPLETE = 16
 """More devices average along a tree, since the traffic of a complete graph grows with their square."""
 VALIDATION_FRACTION = 0.15
+MIN_ROWS_TO_STOP = 50
+"""The loss of fewer validation rows may stall by chance, and so few rows train quickly anyway."""
+FINAL_ROUNDS = 10
 BATCH_SIZE = 64
 
 
@@ -38,7 +41,7 @@ def choose(experiment: Experiment, described: Description, given: Sequence[str])
     return {
         **_model(experiment, given),
         **_training(experiment, described),
-        **_validation(experiment),
+        **_validation(experiment, described),
         **_decision_rule(experiment, described),
         **_averaging(experiment),
         **_network(experiment, given),
@@ -97,15 +100,24 @@ def for_unscaled_labels(recipe: Table, num_parameters: int) -> Table:
     return kept | {"training.local_steps": 20, "training.learning_rate": float(f"{rate:.1g}")}
 
 
-def _validation(experiment: Experiment) -> Table:
+def _validation(experiment: Experiment, described: Description) -> Table:
     if is_custom(experiment.task.kind) and is_custom(experiment.model.kind):
         return {}  # such a task may make its own batches, which only a device can tell
     validation: Table = {"validation.fraction": VALIDATION_FRACTION}
-    if _learns_from_pixels(experiment):
+    if VALIDATION_FRACTION * described.num_train < MIN_ROWS_TO_STOP:
+        validation["validation.patience_rounds"] = 0
+    elif _learns_from_pixels(experiment):
         validation["validation.patience_rounds"] = 15
     if experiment.has_site_data:
         validation["validation.verdict"] = True
+    if _is_log(experiment):
+        validation["validation.final_rounds"] = FINAL_ROUNDS
     return validation
+
+
+def _is_log(experiment: Experiment) -> bool:
+    """Return whether the latest rows are held out, for testing or at least for validation."""
+    return bool(experiment.data.time) and experiment.data.test_by != "groups"
 
 
 def _decision_rule(experiment: Experiment, described: Description) -> Table:

@@ -79,6 +79,11 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     table = recipes.with_recipe(table, encoder.recipe | split | _recipe(table, overrides, described))
     experiment = with_overrides(table, overrides, source="--set")
     notes += _imbalance_notes(experiment, described)
+    if experiment.has_final_rounds:
+        notes.append(
+            "note: after it has been scored, the model learns the held-out rows in final rounds; to keep "
+            "the scored model, add --set validation.final_rounds=0"
+        )
     if (
         is_custom(experiment.task.kind)
         and is_custom(experiment.model.kind)

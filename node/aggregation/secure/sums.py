@@ -107,8 +107,10 @@ class SecureSums(Collective):
         return call is Call.EXACT or (call is Call.LEAVE and self.experiment.has_final_average)
 
     def _has_own_model(self, call: Call) -> bool:
-        """Say whether a call would average weights that a script has loaded or changed since the last sum."""
-        return self.experiment.has_script and self._averages(call) and not torch.equal(self.x, self.common)
+        """Say whether a call would average weights that a script or a final round has changed since a sum."""
+        is_trained = self.experiment.has_final_rounds and call is Call.EXACT
+        may_be_own = is_trained or (self.experiment.has_script and self._averages(call))
+        return may_be_own and not torch.equal(self.x, self.common)
 
     def _mean_of_number(self, number: float, roll: Roll, call: Call) -> float:
         self._note_meeting(roll)

@@ -115,7 +115,19 @@ class DeviceData:
             validation=self._source(samples, mine[is_held_out], schema) if is_held_out.any() else None,
             validation_groups=validation_groups,
             test_groups=test_groups,
+            all_rows=self._source(samples, self._all_rows(mine), schema)
+            if experiment.has_final_rounds
+            else None,
         )
+
+    def _all_rows(self, mine: Indices) -> Indices:
+        """Return the device's rows with its part of the test rows, unless the user has set those apart."""
+        if self.found.test is not None or self.found.is_test is not None:
+            return mine
+        if self.summary.is_local:
+            return np.union1d(mine, self.rows.test)
+        training = learners(self.experiment)
+        return np.union1d(mine, self.rows.test[max(self.device - training.start, 0) :: len(training)])
 
     def _held_out_for_validation(self, mine: Indices) -> Array:
         """Mark the validation samples among the rows of this device; raises BadInput if none would train."""

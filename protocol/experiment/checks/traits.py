@@ -116,6 +116,7 @@ _EXACT_LINKS = (T.PACKETS, T.TWO_WAY, T.LASTING_LINKS, T.SIMULATED_ERRORS, T.ALL
 _FEEDBACK = f"codec.kind = {'|'.join(MEMORY_KINDS)}"
 _ROUNDING_KINDS = "|".join(kind for kind in VALUE_KINDS if kind != "float32")
 _UPDATE_KINDS = codec_kinds(lambda spec: spec.sends == "updates")
+_FINAL_ROUNDS = "validation.final_rounds and validation.fraction"
 _GOSSIP = "aggregation.kind = gossip"
 _PROBLEMS = "solutions|grpo|distillation"
 _FOR_OVERLAP = (
@@ -527,6 +528,8 @@ PARTS: tuple[Part, ...] = (
     Part("aggregation.participation", breaks=(T.CURRENT_MODEL,), only=_has_server),
     Part(_DEADLINE, breaks=(T.CURRENT_MODEL,), only=_has_server),
     Part("validation.verdict and validation.fraction", "false", needs=(T.PREDICTIONS, T.FIXED_STEPS)),
+    Part(_FINAL_ROUNDS, "0", needs=(T.FIXED_STEPS,), breaks=(T.ALL_NOISY,)),
+    Part(f"{_FINAL_ROUNDS} and aggregation.kind != none", "0", needs=EXACT_AVERAGE.needs),
     Part("task.kind != classification|multilabel|regression", "classification", breaks=(T.PREDICTIONS,)),
     # Privacy
     *(

@@ -80,7 +80,9 @@ PARTS: Mapping[str, RecipePart] = {
         ("training.learning_rate", "training.adamw_betas", "training.weight_decay"), _sgd, _after_sgd
     ),
     "training.clip_norm": RecipePart(("training.learning_rate",), _unclipped),
-    "validation.fraction": RecipePart(("validation.patience_rounds", "validation.verdict")),
+    "validation.fraction": RecipePart(
+        ("validation.patience_rounds", "validation.verdict", "validation.final_rounds")
+    ),
     "radio.kind": RecipePart(("runtime.clock",), lambda _: {"device.cycles_per_sample": "auto"}),
     "runtime.clock": RecipePart((), lambda _: {"device.cycles_per_sample": "auto"}),
 }
@@ -127,7 +129,10 @@ def _unsuitable_split(settings: Settings, listed: Collection[str]) -> Iterator[s
     has_test_set = settings["data.test"] or settings["data.test_file"]
     uses = (settings["data.label"], settings["data.categories"])
     used = [name for one in uses for name in (one if isinstance(one, list | tuple) else [one])]
-    parts = {"groups": ("data.group", "data.min_groups"), "time": ("data.time", "data.test_fraction")}
+    parts = {
+        "groups": ("data.group", "data.min_groups"),
+        "time": ("data.time", "data.test_fraction", "validation.final_rounds"),
+    }
     for test_by, keys in parts.items():
         column = str(settings[keys[0]])
         is_unusable = not column or column.casefold() in (str(name).casefold() for name in used)

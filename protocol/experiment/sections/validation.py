@@ -22,6 +22,9 @@ class Validation(Section):
     """Comparison with training alone. Whether each device afterwards also trains alone and fine-tunes the
     common model, to show whether joining has helped. `hearsay predict` uses such a personal model if
     validation clearly prefers it."""
+    final_rounds: Annotated[int, Field(ge=0)] = 0
+    """Number of further rounds on all rows, including those held out for validation and testing, but not
+    those of `data.test` or `data.test_file`. Scores, verdicts and costs precede these rounds."""
 
     @property
     def is_on(self) -> bool:

@@ -8,9 +8,10 @@ import pytest
 
 import hearsay
 from node.commands.describe import describe
-from node.workloads.data.datasets import forget_data
+from node.workloads.data.datasets import forget_data, open_all, open_data
 from node.workloads.encoders.advice import advise
 from protocol.experiment.files.toml_file import load
+from protocol.stored.evaluated_run import evaluated_data
 from tests.support.cli import invoke
 from tests.support.dependent_rows import fleet, independent, log, visits, windows, write
 
@@ -118,6 +119,33 @@ def test_long_log_has_a_smaller_test_set(init):
     assert split("data.test_file=site-0.csv") == ("samples", "", "date")
 
 
+def test_only_a_log_gets_final_rounds(init):
+    assert "final rounds" in init(log())
+    assert load(FILE).validation.final_rounds == 10
+    for other in ("privacy.noise_multiplier=1", "validation.fraction=0", "data.test_by=samples"):
+        assert not load(FILE, [other]).has_final_rounds
+    FILE.unlink()
+    assert "final rounds" not in init(visits())
+    assert not load(FILE).has_final_rounds
+
+
+@pytest.mark.parametrize(("num_rows", "patience_rounds"), [(300, 0), (500, 30)])
+def test_a_handful_of_validation_rows_does_not_stop_a_run(init, num_rows, patience_rounds):
+    init(independent(num_rows))
+    assert load(FILE).validation.patience_rounds == patience_rounds
+
+
+@pytest.mark.parametrize(("settings", "num_learned"), [([], 300), (["data.test=part"], 250)])
+def test_final_rounds_have_each_row_once_unless_the_user_keeps_it_for_testing(init, settings, num_learned):
+    init(log().assign(part=np.arange(300) >= 250, y=np.arange(300) + 0.5), settings=settings)
+    experiment = load(FILE)
+    forget_data()
+    _, schema = open_all(experiment, "numbers")
+    shares = [open_data(experiment, "numbers", device).share(schema) for device in range(experiment.devices)]
+    labels = np.concatenate([share.all_rows.whole().y.flatten() for share in shares])
+    assert len(labels) == len(set(labels)) == num_learned
+
+
 def test_existing_file_is_told_how_to_read_compact_dates(init):
     init(COMPACT)
     forget_data()
@@ -134,3 +162,5 @@ def test_prediction_ignores_the_trend(init):
     first, later, evening = run.predict(COMPACT.iloc[[0, 0, 0]].assign(date=dates))
     assert first == pytest.approx(later, abs=1e-4)
     assert first != pytest.approx(evening, abs=1e-4)
+    again = load(FILE, ["rounds=0", "model.start_from=run"])
+    assert any("learned its own in final rounds" in line for line in evaluated_data(again).encoding.warnings)
