@@ -395,6 +395,7 @@ def _finish(participant: Participant, agent: Agent, learner: _Learner) -> Done:
         why_early=leave_reason if has_finished else "",
         best_round=records.best_round.trained_round if records.best_round and has_finished else None,
         site_verdict=conclusion.verdict,
+        final_rounds=conclusion.final_rounds,
         judge=conclusion.compare,
         on_saved=inspect if welcome.device == 0 else tuple,
         attend=records.mean_model.evaluate_after_run if records.mean_model and has_finished else tuple,

@@ -34,6 +34,8 @@ class Conclusion:
     """Returns the context in which the device exchanges messages with others, as in `Agent`."""
     verdict: SiteVerdict | None = None
     """The verdict, if it may leave the device."""
+    final_rounds: int = 0
+    """The final rounds that the device has completed."""
     is_broken_off: bool = False
     """Whether the device was stopped between its last round and the end of its final rounds."""
     _comparison: Verdict | None = None
@@ -45,7 +47,10 @@ class Conclusion:
         num_rounds = welcome.experiment.validation.final_rounds
         if not welcome.experiment.has_final_rounds or not self._has_common_model(rounds_done):
             return
-        if averager.collective.reducer.joined_round == rounds_done:  # a neighbour has sent its finished model
+        if averager.collective.reducer.joined_round == rounds_done:
+            warn(
+                "this device has returned too late for a verdict or final rounds, and has a neighbour's model"
+            )
             return
         self.is_broken_off = True
         self._give_verdict()
@@ -55,7 +60,7 @@ class Conclusion:
         if self.participant.session.place.folder:
             say(f"training {num_rounds} final rounds on all rows; the scores precede them")
         steps = AllRows(welcome, averager.model, self.share, self.task)
-        train_together_(welcome, averager, steps, rounds_done, self.exchanging)
+        self.final_rounds = train_together_(welcome, averager, steps, rounds_done, self.exchanging)
         self.is_broken_off = False
 
     def after_leaving(self, rounds_done: int) -> None:

@@ -130,6 +130,7 @@ class Participant:
         why_early: str = "",
         best_round: int | None = None,
         site_verdict: SiteVerdict | None = None,
+        final_rounds: int = 0,
         judge: Callable[[], Verdict] = Verdict,
         on_saved: Callable[[], object] = tuple,
         attend: Callable[[], object] = tuple,
@@ -152,7 +153,12 @@ class Participant:
             verdict = judge()
             self.files.why_held = verdict.why_held or self.files.why_held
             self.files.finished = Finished(
-                time_s=time(), rounds=rounds, score_name=name, score=score, is_poor=verdict.is_poor
+                time_s=time(),
+                rounds=rounds,
+                score_name=name,
+                score=score,
+                is_poor=verdict.is_poor,
+                final_rounds=final_rounds,
             )
         parameters, saves = "", welcome.experiment.rounds > 0
         if saves:
@@ -170,6 +176,7 @@ class Participant:
             why_early=why_early,
             best_round=best_round,
             verdict=site_verdict,
+            final_rounds=final_rounds,
             was_stopped=not has_finished,
             warnings=take_warnings(),
             large_payload_bytes=transport.large_payload_bytes if has_choice else None,
@@ -263,6 +270,8 @@ def take_part(
                 exchange["only_as_secure_sums"] = True
             if experiment.validation.is_on:
                 exchange["validation_losses"] = True
+            if experiment.has_final_rounds:
+                exchange["final_rounds_on_all_rows"] = experiment.validation.final_rounds
             session.gate.record.add("started", exchange | {"aggregation": experiment.aggregation.kind})
         welcome = welcome.model_copy(update={"experiment": agree(experiment, start)})
         heartbeats = heartbeats or Heartbeats(control, experiment.runtime, always=experiment.links_change)

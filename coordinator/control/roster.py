@@ -255,7 +255,7 @@ class Roster:
                     self._balance.lose(member.device)
                 elif message.why_early:
                     member.left = message.why_early
-                elif (has_script or message.rounds < self.experiment.rounds) and not self.stopped:
+                elif (message.was_stopped or message.rounds < self.experiment.rounds) and not self.stopped:
                     member.was_terminated = True
                     bye = OutgoingMessage(peer, Bye())
                     return [bye, *self.lose(member.device, left_after(message.rounds))]

@@ -178,6 +178,8 @@ def _exchange(preview: Preview) -> Iterator[str]:
         yield from _comparisons(preview)
     if experiment.validation.is_on:
         yield f"the change of the validation loss{summed}{_validation_limit(preview)}"
+    if experiment.has_final_rounds:
+        yield f"the parameters in final rounds that also train on held-out rows{summed}"
     yield describe_privacy(preview)
 
 

@@ -423,6 +423,8 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
         )
     if experiment.validation.is_on:
         yield "validation.fraction: this plan has all rounds and samples, and lacks the cost of validation"
+    if experiment.has_final_rounds:
+        yield "validation.final_rounds: neither this plan nor the costs of the run include these rounds"
     if experiment.aggregation.final_average:
         yield "aggregation.final_average = true: the time and energy of that average are not in this plan"
     elif experiment.has_final_average:

@@ -25,7 +25,8 @@ from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.notice import Position
 
 FIRST_CALL = 2
-"""Validation and the final average precede it. A resumed run skips those, so it cannot count them."""
+"""The number of the first exact average among the collective calls after the last round. It is fixed, since
+a resumed run skips the two calls before it: validation and the final average."""
 
 
 def for_fine_tuning(training: Training) -> Training:
@@ -67,8 +68,8 @@ def train_together_(
     steps: AllRows,
     rounds_done: int,
     exchanging: Callable[[], AbstractContextManager[None]],
-) -> None:
-    """Run the final rounds of the common model, each of which ends with an exact average; raises Leave."""
+) -> int:
+    """Run the final rounds of the common model, and return how many were completed; raises Leave."""
     experiment = welcome.experiment
     model = averager.model
     collective = averager.collective
@@ -94,5 +95,6 @@ def train_together_(
                 f"the model has had only {round_} of its {experiment.validation.final_rounds} final rounds, "
                 "since devices were out of step, or training diverged"
             )
-            return
+            return round_
         model.keep_variances_positive_()
+    return experiment.validation.final_rounds

@@ -39,7 +39,7 @@ def evaluated_data(experiment: Experiment) -> StoredData:
         )
         if (file := experiment.data.test_file) and file == earlier.data.file:
             warnings.append(f"test rows may have been training rows: {place} has trained on {file}")
-        elif has_learned_test_rows(earlier) and not file:
+        elif _has_learned_test_rows(earlier) and not file:
             warnings.append(
                 f"test rows may have been training rows: {place} has learned its own in final rounds; "
                 "put new rows in data.test_file"
@@ -56,7 +56,29 @@ def evaluated_data(experiment: Experiment) -> StoredData:
     return data.model_copy(update={"fingerprints": safe, "encoding": schema})
 
 
-def has_learned_test_rows(experiment: Experiment) -> bool:
+def learned_rows_warnings(experiment: Experiment, num_train: int) -> Iterator[str]:
+    """Yield a warning if a training run may be scored on rows that its first model has had in final rounds.
+
+    Args:
+        experiment: The new run.
+        num_train: Its rows for training and validation. A log with more than all earlier rows tests on
+            new ones.
+    """
+    if experiment.is_evaluation or experiment.data.test_file:
+        return
+    with suppress(BadInput):  # the coordinator may lack the earlier runs
+        for place, earlier in _lineage(experiment):
+            read = read_data(place)
+            has_grown = read and num_train * (1 - earlier.data.test_fraction) >= read.encoding.num_train
+            if _has_learned_test_rows(earlier) and not (has_grown and experiment.data.test_by == "time"):
+                yield (
+                    f"{place} has learned its test rows in final rounds, so the scores are too good if these "
+                    "are test rows again; test on later rows, or put new ones in data.test_file"
+                )
+                return
+
+
+def _has_learned_test_rows(experiment: Experiment) -> bool:
     """Return whether the final rounds of a run have trained on its test rows."""
     return experiment.has_final_rounds and not (experiment.data.test or experiment.data.test_file)
 

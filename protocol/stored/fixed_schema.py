@@ -1,6 +1,5 @@
 """The schema that a new run takes from an earlier one, instead of deriving it from its data."""
 
-from contextlib import suppress
 from os.path import exists
 from pathlib import Path
 
@@ -11,8 +10,7 @@ from protocol.data.stored import DATA, read_schema, with_dictionary
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
-from protocol.stored.evaluated_run import has_learned_test_rows, start_folder
-from protocol.stored.reading import stored_experiment
+from protocol.stored.evaluated_run import start_folder
 
 MAX_SHIFT = 0.1
 """A change of the scaling that a model hardly notices, in standard deviations."""
@@ -35,21 +33,12 @@ def fixed_schema(experiment: Experiment) -> Schema | None:
         return None
     # The new run reads its tables by its own settings.
     changes = {
-        "notes": ("columns, classes and scaling: as in model.start_from", *_learned_rows_note(experiment)),
+        "notes": ("columns, classes and scaling: as in model.start_from",),
         "warnings": (),
         "decoding_version": data.decoding_version,
         "finds_stray_quotes": True,
     }
     return schema.model_copy(update=changes)
-
-
-def _learned_rows_note(experiment: Experiment) -> tuple[str, ...]:
-    with suppress(BadInput):  # the folder of an export has no settings
-        if has_learned_test_rows(stored_experiment(start_folder(experiment))):
-            return (
-                "model.start_from has learned all rows of its run, so scores hold only for newer test rows",
-            )
-    return ()
 
 
 def as_declared(experiment: Experiment) -> Experiment:

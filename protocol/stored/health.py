@@ -25,6 +25,8 @@ class ModelInUse(BaseModel):
     score_name: str = ""
     score: float | None = None
     """The score of the common model."""
+    final_rounds: int = 0
+    """The rounds on all rows that have followed the scores."""
     choices: dict[int, Choice] = {}
     """For each device with a verdict: whether it uses the common model or a personal one, and its scores."""
 
@@ -59,6 +61,7 @@ def health_of(status: Status, folder: Path | None, now_s: float) -> Health:
             model = ModelInUse(run_id=site.run_id, age_s=now_s - written_s)
             if finished := read_finished(place):
                 model.score_name, model.score = finished.score_name, finished.score
+                model.final_rounds = finished.final_rounds
             model.choices = choices_in(place, [site.device])
     has_failed = status.last_run is not None and status.last_run.state == "failed"
     is_healthy = status.state == "finished" or (status.state in HEALTHY and not has_failed)

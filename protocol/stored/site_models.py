@@ -34,6 +34,8 @@ class Finished(BaseModel, frozen=True):
     score: float | None = None
     is_poor: bool = False
     """Whether the model is known to be no better than a constant."""
+    final_rounds: int = 0
+    """The rounds on all rows that have followed the score."""
 
 
 class Held(BaseModel, frozen=True):

@@ -158,6 +158,11 @@ def test_a_restarted_site_ends_with_the_model_of_the_others(mode, monkeypatch):
     np.testing.assert_equal(models[1:], [models[0]] * 2)
 
 
+def test_a_terminated_site_does_not_count_as_finished(monkeypatch):
+    _, _, output = finish(monkeypatch, "sites", {}, Fault("terminate", 1, 0))
+    assert "Died(kind='died', device=1" in output
+
+
 def test_privacy_refuses_them():
     settings = {"validation": {"fraction": 0.2, "final_rounds": 3}, "privacy": {"noise_multiplier": 1.0}}
     with pytest.raises(BadInput, match="privacy"):

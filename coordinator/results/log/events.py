@@ -272,6 +272,8 @@ class Validated(Message):
     device: NonNegativeInt
     best_round: NonNegativeInt
     verdict: SiteVerdict | None = None
+    final_rounds: NonNegativeInt = 0
+    """The rounds on all rows that have followed its scores."""
 
 
 class Warned(Message):
@@ -332,5 +334,12 @@ def closing_events(device: int, done: Done) -> list[Warned | Validated]:
     if done.warnings:
         events.append(Warned(device=device, warnings=done.warnings))
     if done.best_round is not None:
-        events.append(Validated(device=device, best_round=done.best_round, verdict=done.verdict))
+        events.append(
+            Validated(
+                device=device,
+                best_round=done.best_round,
+                verdict=done.verdict,
+                final_rounds=done.final_rounds,
+            )
+        )
     return events

@@ -132,9 +132,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         num_test_per_device=run.started.num_test if experiment.is_evaluation else (),
         has_local_tests=is_per_device(experiment.data.test_file or experiment.data.file),
         best_round=max((one.best_round for one in run.validated.values()), default=None),
-        final_rounds=experiment.validation.final_rounds
-        if experiment.has_final_rounds and run.validated
-        else 0,
+        final_rounds=max((one.final_rounds for one in run.validated.values()), default=0),
         verdicts=verdicts,
         models_in_use={device: one.in_use for device, one in verdicts.items()},
         metrics_in_use=_metrics_in_use(verdicts.values()),

@@ -130,5 +130,6 @@ def _of_run(folder: Path) -> Health:
         health.model = ModelInUse(
             run_id=run_id, age_s=age_s, score_name=name, score=summary.get("score_mean")
         )
+        health.model.final_rounds = summary.get("final_rounds", 0)
         health.model.choices = choices_in(folder, range(summary.get("devices", 0)))
     return health

@@ -62,6 +62,8 @@ def status(
             score = "" if model.score is None else f", {model.score_name} {model.score:.4g}"
             if score and any(choice.model != "common" for choice in model.choices.values()):
                 score += " of the common model"
+            if score and model.final_rounds:
+                score += " before its final rounds"
             rows["model"] = f"of run {model.run_id}, stored {_ago(model.age_s)}{score}"
             choices = (f"device {device}: {choice}" for device, choice in model.choices.items())
             rows["in use"] = f"\n{'':14}".join(choices)

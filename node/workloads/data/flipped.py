@@ -55,4 +55,7 @@ def as_attacked(share: Share, experiment: Experiment, labels: LabelCode, device:
             f"attack.kind = label_flip: needs one class for each sample, and the labels are "
             f"{labels.meaning}; use sign_flip"
         )
-    return replace(share, train=Flipped(share.train, labels.num_outputs)) if device in flipping else share
+    if device not in flipping:
+        return share
+    all_rows = Flipped(share.all_rows, labels.num_outputs) if share.all_rows else None
+    return replace(share, train=Flipped(share.train, labels.num_outputs), all_rows=all_rows)

@@ -78,6 +78,10 @@ WHY_NOT: Mapping[tuple[str, str], tuple[Reason, str]] = {
         Reason.NOT_IMPLEMENTED,
         "uplinks are orthogonal, unless a function in radio.channel lets them interfere",
     ),
+    ("validation.final_rounds", "validation.fraction = 0.0"): (
+        Reason.NOT_IMPLEMENTED,
+        "they follow validation, which differential privacy and some other settings turn off",
+    ),
     ("graph.kind", _ONE_STAR): (Reason.MATHEMATICS, "the graph of one server is a star"),
     ("trace.contacts", _ONE_STAR): (
         Reason.NOT_IMPLEMENTED,

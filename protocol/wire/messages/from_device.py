@@ -372,6 +372,8 @@ class Done(Message):
     best_round: NonNegativeInt | None = None
     """With validation: the round, counted from 1, whose model the device has kept."""
     verdict: SiteVerdict | None = None
+    final_rounds: NonNegativeInt = 0
+    """The rounds on all rows that have followed its scores."""
     was_stopped: bool = False
     """Whether it was stopped, which the rounds of a script do not show."""
     warnings: Warnings = ()

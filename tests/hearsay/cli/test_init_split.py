@@ -10,8 +10,9 @@ import hearsay
 from node.commands.describe import describe
 from node.workloads.data.datasets import forget_data, open_all, open_data
 from node.workloads.encoders.advice import advise
-from protocol.experiment.files.toml_file import load
-from protocol.stored.evaluated_run import evaluated_data
+from protocol.errors import BadInput
+from protocol.experiment.files.toml_file import load, load_stages
+from protocol.stored.evaluated_run import evaluated_data, learned_rows_warnings
 from tests.support.cli import invoke
 from tests.support.dependent_rows import fleet, independent, log, visits, windows, write
 
@@ -124,6 +125,10 @@ def test_only_a_log_gets_final_rounds(init):
     assert load(FILE).validation.final_rounds == 10
     for other in ("privacy.noise_multiplier=1", "validation.fraction=0", "data.test_by=samples"):
         assert not load(FILE, [other]).has_final_rounds
+    with pytest.raises(BadInput, match=r"validation\.final_rounds.*privacy"):
+        load(FILE, ["privacy.noise_multiplier=1", "validation.final_rounds=5"])
+    FILE.write_text(FILE.read_text() + '[[stage]]\nname = "a"\n[[stage]]\nname = "b"\n')
+    assert [stage.has_final_rounds for stage in load_stages(FILE).values()] == [False, True]
     FILE.unlink()
     assert "final rounds" not in init(visits())
     assert not load(FILE).has_final_rounds
@@ -164,3 +169,5 @@ def test_prediction_ignores_the_trend(init):
     assert first != pytest.approx(evening, abs=1e-4)
     again = load(FILE, ["rounds=0", "model.start_from=run"])
     assert any("learned its own in final rounds" in line for line in evaluated_data(again).encoding.warnings)
+    continued = load(FILE, ["model.start_from=run"])
+    assert [len(list(learned_rows_warnings(continued, num_train))) for num_train in (240, 300)] == [1, 0]
