@@ -385,6 +385,8 @@ def _finish(participant: Participant, agent: Agent, learner: _Learner) -> Done:
     welcome = participant.welcome
     records = agent.records
     conclusion = agent.conclusion
+    if conclusion.is_broken_off:
+        warn("the model lacks some or all of its final rounds, until the run is resumed")
     leave_reason = participant.averager.planner.leave_reason
     has_all_rounds = bool(leave_reason) or records.rounds_done == welcome.experiment.rounds
     has_finished = has_all_rounds and not conclusion.is_broken_off

@@ -129,6 +129,10 @@ class BestRound:
             cause = "check the labels, or lower training.learning_rate"
             if self._experiment.model.start_from:
                 cause = "model.start_from is as good, or was trained on the validation rows"
+            elif self._experiment.has_final_rounds:
+                cause = (
+                    "if the latest rows are unlike the others, raise validation.final_rounds; else " + cause
+                )
             which = "scored" if self._experiment.has_final_rounds else "final"
             warn(
                 f"no round has lowered the validation loss, so the {which} model is the initial one; {cause}"

@@ -4,7 +4,7 @@ It needs NumPy, and ONNX Runtime if the folder has model.onnx, or else torch. Th
 the decision rule. Outside it are the scaling of the columns, in `features`, and the names of the classes.
 
 Unlike `hearsay predict`, this guesses nothing: it reads commas between cells, numbers without units, and
-dates as in training. A missing value is an empty cell, or a declared code. Other cells raise errors.
+dates as in training. A missing value is one of `MISSING`, or a declared code. Other cells raise errors.
 """
 
 import csv
@@ -20,6 +20,7 @@ import numpy as np
 
 FOLDER = Path(__file__).parent
 DESCRIBED = json.loads((FOLDER / "columns.json").read_text(encoding="utf-8"))
+MISSING = ("", "?", "NA", "N/A", "n/a", "NaN", "nan", "NULL", "null")
 
 
 def key(text: str) -> str:
@@ -53,11 +54,11 @@ def features(cell: str, column: dict[str, Any]) -> list[float]:
     if column["kind"] == "categories":
         meant = {key(text): category for text, category in column["spellings"].items()}.get(key(cell), cell)
         hits = [float(key(meant) == key(category)) for category in column["categories"]]
-        if cell and not any(hits):
+        if cell not in MISSING and not any(hits):
             sys.stderr.write(f"{column['name']}: the unknown category {cell!r} counts as missing\n")
         return hits
     x = math.nan
-    if cell:
+    if cell not in MISSING:
         x = (
             days(cell, column["date_format"])
             if column["kind"] == "dates"

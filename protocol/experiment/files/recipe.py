@@ -196,7 +196,7 @@ class Recipe:
         verbs = {"drops": dropped, "uses": used}
         text = ", and ".join(f"{verb} {', '.join(some)}" for verb, some in verbs.items() if some)
         # A user who has chosen SGD in the file may mean the rate that is written there.
-        if RATE in self.chosen and settings[RATE] != self.chosen[RATE]:
+        if text and RATE in self.chosen and settings[RATE] != self.chosen[RATE]:
             text += f"; to keep the learning rate, add --set {RATE}={_text(self.chosen[RATE])}"
         return text
 

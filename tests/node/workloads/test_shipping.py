@@ -36,7 +36,7 @@ def visits(seed):
     rows["cost"] = (2.44e9 + rows.age + draw.normal(0, 3, 200)).round(1)
     rows["outcome"] = np.where(rows.age + draw.normal(0, 8, 200) > 76, "ill", "well")
     rows.loc[0, "age"] = MARK
-    return rows.astype({"age": object}).mask((rows.index == 1)[:, None] & (rows.columns == "age"), "")
+    return rows.astype({"age": object}).mask((rows.index == 1)[:, None] & (rows.columns == "age"), "?")
 
 
 def trained(folder, **settings):
