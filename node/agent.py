@@ -5,7 +5,6 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from node.averager import Averager
-from node.conclusion import Conclusion
 from node.final_model import FinalModel
 from node.local_training import LocalTraining
 from node.overlap import end_round_overlapped
@@ -22,12 +21,15 @@ class Agent:
     averager: Averager
     final_model: FinalModel
     records: RoundRecords
-    conclusion: Conclusion
     exchanging: Callable[[], AbstractContextManager[None]]
     """Returns the context of an exchange. If devices share a process, it saves swapping their globals."""
 
-    def run(self) -> None:
-        """Run all rounds that are left. Raises Leave when the coordinator ends the run."""
+    def run(self, conclude: Callable[[int], None]) -> None:
+        """Run all rounds that are left. Raises Leave when the coordinator ends the run.
+
+        Args:
+            conclude: Is called with the number of rounds after the last one, while the neighbours are there.
+        """
         averager = self.averager
         first_round = self.records.rounds_done
         averager.heartbeats.begin(first_round)
@@ -53,5 +55,5 @@ class Agent:
             self.records.record(round_, learned, outcome)
 
         with self.records.ending():
-            self.conclusion.before_leaving(self.records.rounds_done)  # any final rounds on all rows
+            conclude(self.records.rounds_done)
             averager.end(self.records.rounds_done, leaves=bool(averager.planner.leave_reason))

@@ -114,8 +114,9 @@ def _run_device(session: Session[Supervisor], heartbeats: Heartbeats) -> None:
     with _join_run(replace(session, welcome=welcome), learner, heartbeats) as participant:
         agent = _create_agent(participant, learner)
         _start_or_resume(participant, agent.records, learner)
-        ending = _run_rounds(participant, agent)
-        done = _finish(participant, agent, learner)
+        conclusion = _create_conclusion(participant, learner, agent)
+        ending = _run_rounds(participant, agent, conclusion)
+        done = _finish(participant, agent.records, learner, conclusion)
     if session.place.is_site:
         _require_success(done, ending, session.place.folder)
 
@@ -245,14 +246,6 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
         averager=participant.averager,
         final_model=final_model,
         records=_create_records(participant, learner, checkpoints, final_model.best_round),
-        conclusion=Conclusion(
-            participant=participant,
-            share=learner.data.share,
-            task=learner.task,
-            schema=learner.data.schema,
-            personal=learner.personal,
-            exchanging=exchanging,
-        ),
         exchanging=exchanging,
     )
 
@@ -338,6 +331,17 @@ def _create_checkpoints(
     )
 
 
+def _create_conclusion(participant: Participant, learner: _Learner, agent: Agent) -> Conclusion:
+    return Conclusion(
+        participant=participant,
+        share=learner.data.share,
+        task=learner.task,
+        schema=learner.data.schema,
+        personal=learner.personal,
+        exchanging=agent.exchanging,
+    )
+
+
 def _start_or_resume(participant: Participant, records: RoundRecords, learner: _Learner) -> None:
     """Seed the random generators, load any checkpoint, and set the first round."""
     experiment = participant.welcome.experiment
@@ -354,17 +358,17 @@ def _start_or_resume(participant: Participant, records: RoundRecords, learner: _
         say(f"device {device} continues after round {records.rounds_done}/{experiment.rounds}")
 
 
-def _run_rounds(participant: Participant, agent: Agent) -> _Ending:
+def _run_rounds(participant: Participant, agent: Agent, conclusion: Conclusion) -> _Ending:
     """Run the remaining rounds and give any verdict, unless the device is stopped before."""
     shared = of_worker(SharedArrays)
     try:
         participant.find_routes(agent.records.rounds_done)
-        agent.run()
+        agent.run(conclusion.before_leaving)
     except Leave as reason:
         return _break_off(participant, agent.records.rounds_done, reason)
     if shared:
         shared.warn_of_changes()
-    agent.conclusion.after_leaving(agent.records.rounds_done)
+    conclusion.after_leaving(agent.records.rounds_done)
     return _Ending()
 
 
@@ -380,11 +384,11 @@ def _break_off(participant: Participant, rounds_done: int, reason: Leave) -> _En
     return ending
 
 
-def _finish(participant: Participant, agent: Agent, learner: _Learner) -> Done:
+def _finish(
+    participant: Participant, records: RoundRecords, learner: _Learner, conclusion: Conclusion
+) -> Done:
     """Store the model, report the result, and wait until the other devices no longer need this one."""
     welcome = participant.welcome
-    records = agent.records
-    conclusion = agent.conclusion
     if conclusion.is_broken_off:
         warn("the model lacks some or all of its final rounds, until the run is resumed")
     leave_reason = participant.averager.planner.leave_reason

@@ -110,10 +110,10 @@ def test_guide_follows_the_calls_from_the_loop_to_the_exchange(monkeypatch):
     tracer = Tracer()
     run = Agent.run
 
-    def traced_run(agent):
+    def traced_run(agent, conclude):
         sys.setprofile(tracer)
         try:
-            run(agent)
+            run(agent, conclude)
         finally:
             sys.setprofile(None)
 
