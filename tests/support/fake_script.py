@@ -19,6 +19,13 @@ from node.control.control import Control, Leave
 from protocol.host.network.keys import read_key_file
 from protocol.wire.messages.from_device import Done, Failed
 from tests.support.builders import make_link, make_ready, make_report
+from tests.support.runs import events
+
+
+def is_back(run_dir):
+    """Return whether the coordinator has a second report of device 1; until then it needs a donor."""
+    return sum(report["device"] == 1 for report in events(Path(run_dir), "report")) > 1
+
 
 num_rounds, flags = int(sys.argv[1]), sys.argv[2:]
 _, url, _, key, _, _ = shlex.split(os.environ["HEARSAY_NODE"])
@@ -54,9 +61,7 @@ with (
             if "crash" in flags and device == 1 and not start.resume:
                 control.send_last(Failed(reason="ValueError: boom", is_exception=True))
                 sys.exit("ValueError: boom")
-            if start.resume:
-                Path("back").touch()
-            if rounds - first >= num_rounds + device and ("crash" not in flags or Path("back").exists()):
+            if rounds - first >= num_rounds + device and ("crash" not in flags or is_back(welcome.run_dir)):
                 break
             control.wait(0.05)
     except Leave:

@@ -14,7 +14,7 @@ import pytest
 from tests.support.docker import BUILD_WALL_S, User, last_lines, why_no_engine
 from tests.support.runs import events
 
-pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_WALL_S)]
+pytestmark = [pytest.mark.docker, pytest.mark.release, pytest.mark.timeout(BUILD_WALL_S)]
 
 WITH_WHEELS = """\
 ARG PIP_INDEX_URL
