@@ -6,7 +6,6 @@ cd "$(dirname "$0")/../.."
 
 parts='engines   real clusters of Slurm and Ray on this host
 tests     the other tests that CI omits or may skip: studies, optional packages, real GPUs
-images    the container tests that build large images of their own
 versions  make test-versions
 simulate  make simulate
 chaos     make chaos'
@@ -39,17 +38,14 @@ part_engines() {
 part_tests() {
     local PATH=$bin:$PWD/.venv/bin:$PATH
     local markers='release or optional or gpu or docker'
-    [ ! -x "$box" ] || markers='(release or optional or gpu) and not docker'  # CI and the part images run those
+    local failed=0
     make extras || return
-    "${pytest[@]}" -m "($markers) and not engines" --numprocesses logical --dist worksteal | tee -a "$log"
-}
-
-part_images() {
-    if [ -x "$box" ]; then
-        "$box" --net "$PWD/.venv/bin/pytest" -m 'docker and release' -rfEs tests/hearsay/deploy | tee -a "$log"
-    else
-        skip "images: no engine at $box; the part tests tries that of this host"
+    if [ -x "$box" ]; then  # CI runs the other container tests
+        markers='(release or optional or gpu) and not docker'
+        "$box" --net "$PWD/.venv/bin/pytest" -m 'docker and release' -rfEs tests/hearsay/deploy | tee -a "$log" || failed=1
     fi
+    "${pytest[@]}" -m "($markers) and not engines" --numprocesses logical --dist worksteal | tee -a "$log" || failed=1
+    return $failed
 }
 
 part_versions() {
