@@ -64,13 +64,19 @@ def compare_run(run, arguments):
     if not run.summary.valid:
         yield "the results are not valid"
     for option, value in pairwise(arguments):
-        if option == "--rounds" and run.summary.rounds != int(value) and not has_stopped_early(run):
+        if option == "--rounds" and not has_rounds(run, int(value)) and not has_stopped_early(run):
             yield f"the run has {run.summary.rounds} rounds"
         name, _, expected = value.partition("=")
         if option == "--set" and name not in REWRITTEN:
             found = attrgetter(current_key(name))(run.experiment)
             if str(found) != expected:
                 yield f"the run has {name} = {found}"
+
+
+def has_rounds(run, asked):
+    """Return whether a run has the rounds that were asked for, or already had more by its recipe."""
+    rounds = run.summary.rounds
+    return rounds == asked or (rounds > asked and "rounds" in run.experiment.recipe_keys)
 
 
 def has_stopped_early(run):
