@@ -35,7 +35,7 @@ class Conclusion:
     verdict: SiteVerdict | None = None
     """The verdict, if it may leave the device."""
     final_rounds: int = 0
-    """The final rounds that the device has completed."""
+    """The number of rounds of `validation.final_rounds` that the device has completed."""
     is_broken_off: bool = False
     """Whether the device was stopped between its last round and the end of its final rounds."""
     _comparison: Verdict | None = None

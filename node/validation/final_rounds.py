@@ -69,7 +69,10 @@ def train_together_(
     rounds_done: int,
     exchanging: Callable[[], AbstractContextManager[None]],
 ) -> int:
-    """Run the final rounds of the common model, and return how many were completed; raises Leave."""
+    """Train the common model on all rows, averaging exactly after each round.
+
+    Returns the number of completed rounds. Raises Leave if the run is stopped.
+    """
     experiment = welcome.experiment
     model = averager.model
     collective = averager.collective

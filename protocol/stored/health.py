@@ -26,7 +26,7 @@ class ModelInUse(BaseModel):
     score: float | None = None
     """The score of the common model."""
     final_rounds: int = 0
-    """The rounds on all rows that have followed the scores."""
+    """The number of rounds in which the model has also trained on held-out rows, after it was scored."""
     choices: dict[int, Choice] = {}
     """For each device with a verdict: whether it uses the common model or a personal one, and its scores."""
 

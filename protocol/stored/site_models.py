@@ -35,7 +35,7 @@ class Finished(BaseModel, frozen=True):
     is_poor: bool = False
     """Whether the model is known to be no better than a constant."""
     final_rounds: int = 0
-    """The rounds on all rows that have followed the score."""
+    """The number of rounds in which the model has also trained on held-out rows, after it was scored."""
 
 
 class Held(BaseModel, frozen=True):

@@ -273,7 +273,7 @@ class Validated(Message):
     best_round: NonNegativeInt
     verdict: SiteVerdict | None = None
     final_rounds: NonNegativeInt = 0
-    """The rounds on all rows that have followed its scores."""
+    """The number of rounds in which the model has also trained on held-out rows, after it was scored."""
 
 
 class Warned(Message):

@@ -21,7 +21,8 @@ MAX_COMPLETE = 16
 """More devices average along a tree, since the traffic of a complete graph grows with their square."""
 VALIDATION_FRACTION = 0.15
 MIN_ROWS_TO_STOP = 50
-"""The loss of fewer validation rows may stall by chance, and so few rows train quickly anyway."""
+"""The number of validation rows from which a recipe uses early stopping. The loss of fewer rows may stall by
+chance, and so small a data set trains quickly anyway."""
 FINAL_ROUNDS = 10
 BATCH_SIZE = 64
 

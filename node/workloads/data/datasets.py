@@ -121,7 +121,10 @@ class DeviceData:
         )
 
     def _all_rows(self, mine: Indices) -> Indices:
-        """Return the device's rows with its part of the test rows, unless the user has set those apart."""
+        """Return the indices of the rows on which the device trains in the final rounds.
+
+        These are its own and its part of the held-out test rows, but none of a test set that the user gave.
+        """
         if self.found.test is not None or self.found.is_test is not None:
             return mine
         if self.summary.is_local:

@@ -373,7 +373,7 @@ class Done(Message):
     """With validation: the round, counted from 1, whose model the device has kept."""
     verdict: SiteVerdict | None = None
     final_rounds: NonNegativeInt = 0
-    """The rounds on all rows that have followed its scores."""
+    """The number of rounds in which the model has also trained on held-out rows, after it was scored."""
     was_stopped: bool = False
     """Whether it was stopped, which the rounds of a script do not show."""
     warnings: Warnings = ()
