@@ -151,6 +151,13 @@ def test_final_rounds_have_each_row_once_unless_the_user_keeps_it_for_testing(in
     assert len(labels) == len(set(labels)) == num_learned
 
 
+def test_final_rounds_of_a_site_have_its_test_rows(init):
+    init(log(), log(200, seed=1))
+    forget_data()
+    sites, schema = open_all(load(FILE), "numbers")
+    assert [len(site.share(schema).all_rows) for site in sites] == [300, 200]
+
+
 def test_existing_file_is_told_how_to_read_compact_dates(init):
     init(COMPACT)
     forget_data()
