@@ -4,9 +4,10 @@ It needs NumPy, and ONNX Runtime if the folder has model.onnx, or else torch. Th
 the decision rule. Outside it are the scaling of the columns, in `features`, and the names of the classes.
 
 Unlike `hearsay predict`, this guesses nothing: it reads commas between cells, numbers without units, and
-dates as in training. A missing value is one of `MISSING`, or a declared code. Other cells raise errors.
+dates as in training. A missing value is one of `MISSING`, or a declared code. Other cells are refused.
 """
 
+import argparse
 import csv
 import json
 import math
@@ -73,11 +74,22 @@ def features(cell: str, column: dict[str, Any]) -> list[float]:
     return [scaled, *cycles] if column["has_trend"] else cycles
 
 
+def encode(row: dict[str, str], place: str) -> list[float]:
+    """Return the features of a row; raises ValueError with the place and the column of a bad cell."""
+    found = []
+    for column in DESCRIBED["columns"]:
+        try:
+            found += features(row[column["name"]].strip(), column)
+        except ValueError as error:
+            raise ValueError(f"{place}, column {column['name']}: {error}; write it as in training") from None
+    return found
+
+
 def predict(rows: list[dict[str, str]]) -> list[Any]:
     """Return the label of each row."""
-    columns = DESCRIBED["columns"]
-    encoded = [[x for one in columns for x in features(row[one["name"]].strip(), one)] for row in rows]
-    inputs = np.array(encoded, np.float32)
+    if not rows:
+        return []
+    inputs = np.array([encode(row, f"row {index}") for index, row in enumerate(rows, 1)], np.float32)
     if (FOLDER / "model.onnx").exists():
         import onnxruntime
 
@@ -91,6 +103,25 @@ def predict(rows: list[dict[str, str]]) -> list[Any]:
     return list(labels.tolist())
 
 
+def read(path: Path) -> list[dict[str, str]]:
+    """Return the rows of a CSV file; raises ValueError if they lack a column of the model."""
+    with path.open(encoding="utf-8-sig", newline="") as file:
+        header, *rows = [cells for cells in csv.reader(file) if ",".join(cells).strip()] or [[]]
+    header = [name.strip() for name in header]
+    for column in DESCRIBED["columns"]:
+        if header.count(column["name"]) != 1:
+            raise ValueError(f"the first line must name the column {column['name']} once, between commas")
+    for index, cells in enumerate(rows, 1):
+        if len(cells) != len(header):
+            raise ValueError(f"row {index} has {len(cells)} cells, but the header has {len(header)}")
+    return [dict(zip(header, cells, strict=True)) for cells in rows]
+
+
 if __name__ == "__main__":
-    with Path(sys.argv[1]).open(encoding="utf-8-sig", newline="") as file:
-        sys.stdout.writelines(f"{label}\n" for label in predict(list(csv.DictReader(file))))
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("file", type=Path, metavar="ROWS.csv")
+    path = parser.parse_args().file
+    try:
+        sys.stdout.writelines(f"{label}\n" for label in predict(read(path)))
+    except (OSError, ValueError, csv.Error) as error:
+        parser.exit(2, f"{path}: {error}\n")

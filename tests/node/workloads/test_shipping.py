@@ -81,6 +81,33 @@ def test_a_table_with_balanced_decisions(tmp_path, capsys, model_format):
         assert secret not in content
 
 
+def test_the_example_names_the_fault_of_a_file(tmp_path, capsys, monkeypatch):
+    example = trained(tmp_path, data={"ignore": ["cost"]}).save_model(tmp_path / "model", 0) / "example.py"
+    file = tmp_path / "rows.csv"
+    monkeypatch.setattr("sys.argv", ["example.py", str(file)])
+    faults = {
+        "age;ward;day\n61;south;2024-03-01\n": "the first line must name the column age once, between commas",
+        "": "the first line must name the column age",
+        "ward,day,age\nsouth,2024-03-01,61,5\n": "row 1 has 4 cells, but the header has 3",
+        "age,ward,day\n61,south,2024-03-01\n61 y,south,2024-03-01\n": "row 2, column age: could not convert",
+        "age,ward,day\n61,south,1.3.2024\n": "row 1, column day: ",
+    }
+    capsys.readouterr()
+    for content, fault in faults.items():
+        file.write_text(content)
+        with pytest.raises(SystemExit) as caught:
+            runpy.run_path(str(example), run_name="__main__")
+        printed = capsys.readouterr()
+        assert caught.value.code == 2
+        assert printed.err.startswith(f"{file}: {fault}")
+        assert (printed.out, printed.err.count("\n")) == ("", 1)
+
+    for num_rows in (0, 2):
+        file.write_text("age, ward, day\n" + "30, south, 2024-03-01\n \n" * num_rows)
+        runpy.run_path(str(example), run_name="__main__")
+        assert capsys.readouterr().out == "well\n" * num_rows
+
+
 @pytest.mark.filterwarnings("ignore:.*missing cells")
 def test_a_regression_keeps_the_digits_of_large_labels(tmp_path):
     run = trained(tmp_path, data={"label": "cost", "ignore": []}, task={"kind": "regression"})
