@@ -64,6 +64,7 @@ class Scheduled(Aggregator):
         self._can_gossip = can_gossip
         self._experiment = experiment
         self._aggregation = experiment.aggregation
+        self._has_outer_step = experiment.correction == "outer"
         self._schedule: Schedule | None = None
         self._asked_round = 0
         """The latest round for which this process has asked for a schedule."""
@@ -164,7 +165,7 @@ class Scheduled(Aggregator):
         self._loop.watch.lap("mix")
         self._has_gossiped |= allreduce.broken
         # An outer step starts from each device's own model and momentum, so a difference outlasts the gossip.
-        self._may_differ = self._has_gossiped if self._experiment.correction == "outer" else allreduce.broken
+        self._may_differ = self._has_gossiped if self._has_outer_step else allreduce.broken
         if allreduce.broken and self._can_gossip(self.gossip.max_energy_j):
             gossiped = self.gossip.average(x, round_, stats, contributes=contributes, is_last=is_last)
             return gossiped._replace(averaged=outcome.averaged)
