@@ -259,7 +259,7 @@ def test_tuned_sweep_survives_a_dead_node(cluster, shell, tmp_path):
 
         def runs_a_point():
             with suppress(psutil.Error):
-                tasks[:] = [one for one in raylet.children() if "run_point" in one.cmdline()[0]]
+                tasks[:] = [one for one in raylet.children() if "run_point" in str(one.cmdline()[:1])]
                 return any(one.children(recursive=True) for one in tasks)
             return False
 
