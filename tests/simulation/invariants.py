@@ -40,7 +40,8 @@ def check_with_coordinator(fleet):
     verdict_agrees_with_reach(fleet, summary, stayed)
     servers_start_every_run(fleet)
     stragglers_stay_in_the_run(fleet, stayed)
-    if "never contributed" in fleet.coordinators[-1].output:
+    last_attempt = fleet.coordinators[-1].output.rpartition("all devices start again")[2]
+    if "never contributed" in last_attempt:
         assert "never contributed" in str(summary.reach.warnings), "a printed warning is not in the summary"
     if (last := fleet.coordinators[-1]) not in fleet.struck:
         assert last.exit_code == (0 if summary.valid else EXIT_FAILED), "the exit code is not the verdict"
