@@ -254,6 +254,11 @@ class Averager:
         return self.outages.outage.alone_after(rounds_done) if self.outages else None
 
     @property
+    def is_alone(self) -> bool:
+        """Whether this site has lost all neighbours, and trains on without waiting for them."""
+        return self.outages is not None and self.outages.outage.has_given_up
+
+    @property
     def _measures_update(self) -> bool:
         return self.radio.policy is not None and not self.sits_out
 

@@ -115,8 +115,12 @@ class StoredModel:
             averager.watch.lap("checkpoint")
 
     def save(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
-        """Store the model after so many rounds, unless it is known or has diverged; return whether it was."""
-        return rounds != self._rounds and self._write(averager, rounds, x)
+        """Store the model after so many rounds, unless it is known or has diverged; return whether it was.
+
+        A site that is alone stores nothing. It waits for nobody, so its model would soon have the most
+        rounds, and replace what the others have learned together.
+        """
+        return rounds != self._rounds and not averager.is_alone and self._write(averager, rounds, x)
 
     def note_own_checkpoint(self, averager: Averager, rounds: int, x: torch.Tensor) -> None:
         """Record that the script saves the state of its peer, and so will choose the round to continue at."""

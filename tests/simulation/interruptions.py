@@ -103,8 +103,10 @@ def runs_continue_from_the_newest_model(fleet):
             rounds = [
                 r for r, done in one.rounds.items() if r % every == 0 and done.ended_s < uploads_until_s
             ]
-            if fleet.plan.has_scripts and one.process.exit_code > 0 and one.process in fleet.struck:
-                rounds.append(max(one.rounds))  # at SIGTERM; the exchange of that round may not have counted
+            if fleet.plan.has_scripts:
+                rounds = [r for r in rounds if not one.rounds[r].began_alone]
+                if one.process.exit_code > 0 and one.process in fleet.struck and not one.averager.is_alone:
+                    rounds.append(max(one.rounds))  # at SIGTERM; that round's exchange may not have counted
             stored[one.device] = max([stored[one.device], *rounds])
         if fleet.experiment.aggregation.kind == "server" and fleet.plan.has_scripts:
             newest = stored[0]

@@ -86,6 +86,20 @@ def test_the_invariants_of_interruptions_can_fail(monkeypatch, name, failure):
         pass
 
 
+@pytest.mark.parametrize("mode", ["scripts", "standalone_scripts"])
+def test_a_script_that_has_trained_alone_does_not_give_its_model_to_all(mode):
+    """Device 2 is cut off and runs ahead, while the others are slow. Then all stop."""
+    faults = (Fault("partition", 2, 1, lasts_s=45), Fault("kill", ALL, 21, lasts_s=60))
+    settings = {"devices": 3, "rounds": 24, "data": {"num_features": 100}}
+    with simulate(Plan(mode, faults, settings, slow_s={0: 1.5, 1: 1.5})) as fleet:
+        before = fleet.truth.lives[:3]
+        together = min(max(life.rounds) for life in before)
+        assert 4 <= together < max(max(life.rounds) for life in before) - 4
+        for life in fleet.truth.lives[3:]:
+            assert together - 4 <= min(life.rounds) <= together + 1
+            assert life.began_with[:2].min() >= together - 5
+
+
 @pytest.mark.parametrize("final_average", [False, True])
 @pytest.mark.parametrize("mode", ["standalone_scripts", "sites"])
 def test_survivors_of_diloco_agree_or_say_that_they_do_not(mode, final_average):

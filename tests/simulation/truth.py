@@ -34,6 +34,8 @@ class Round:
     drift: np.ndarray
     """What mixing and corrections have added to the model; balanced ones sum to zero over the devices."""
     num_steps: int
+    began_alone: bool
+    """Whether the device had given up on its neighbours when the round began."""
 
 
 @dataclass
@@ -127,13 +129,14 @@ class Truth:
             if not averager.timer:
                 self._work(averager)
         trained = values.copy()
+        began_alone = averager.is_alone
         outcome = _end_round(averager, round_, learned)
         life.model, newest = values.copy(), self.newest(values)
         life.has_finished = round_ + 1 == self._num_rounds
         known[life.device] = self._num_rounds
         drift = values - trained if averager.bias is None else averager.bias.numpy().copy()
         has_mixed = bool((newest > known).any())
-        life.rounds[round_] = Round(thread.world.now_s, newest, has_mixed, drift, num_steps)
+        life.rounds[round_] = Round(thread.world.now_s, newest, has_mixed, drift, num_steps, began_alone)
         thread.world.note(f"device {life.device}", f"[round {round_}: has {newest.tolist()}]")
         return outcome
 

@@ -8,7 +8,7 @@ import torch
 import hearsay
 from node.script.stored_model import StoredModel
 
-AVERAGER = SimpleNamespace(secure=None, radio=SimpleNamespace(air_s=0.0, spent_j=0.0))
+AVERAGER = SimpleNamespace(secure=None, is_alone=False, radio=SimpleNamespace(air_s=0.0, spent_j=0.0))
 FIRST, OTHER, WAY = torch.randn(3, 1000, generator=torch.Generator().manual_seed(0))
 
 
