@@ -4,13 +4,15 @@ It needs NumPy, and ONNX Runtime if the folder has model.onnx, or else torch. Th
 the decision rule. Outside it are the scaling of the columns, in `features`, and the names of the classes.
 
 Unlike `hearsay predict`, this guesses nothing: it reads commas between cells, numbers without units, and
-dates as in training. A missing value is one of `MISSING`, or a declared code. Other cells are refused.
+dates as in training. A missing value is one of `MISSING`, or a declared code. An unknown category counts as
+missing, with a warning, and other cells are refused.
 """
 
 import argparse
 import csv
 import json
 import math
+import re
 import sys
 import unicodedata
 from datetime import UTC, datetime
@@ -22,6 +24,7 @@ import numpy as np
 FOLDER = Path(__file__).parent
 DESCRIBED = json.loads((FOLDER / "columns.json").read_text(encoding="utf-8"))
 MISSING = ("", "?", "NA", "N/A", "n/a", "NaN", "nan", "NULL", "null")
+TRUTH = {"true": 1.0, "false": 0.0}
 
 
 def key(text: str) -> str:
@@ -42,6 +45,10 @@ def days(cell: str, date_format: str) -> float:
 
 def number(cell: str, decimal: str) -> float:
     """Return the number in a cell; with a decimal comma, points separate thousands."""
+    if cell.lower() in TRUTH:
+        return TRUTH[cell.lower()]
+    if decimal == "," and re.search(r"\.(?!\d{3}(?!\d))|^[-+]?0\.", cell):
+        raise ValueError(f"{cell} has a point, but training had decimal commas")
     x = float(cell.replace(".", "").replace(",", ".") if decimal == "," else cell)
     if math.isinf(x):
         raise ValueError(f"{cell} is not finite")
@@ -59,12 +66,12 @@ def features(cell: str, column: dict[str, Any]) -> list[float]:
             sys.stderr.write(f"{column['name']}: the unknown category {cell!r} counts as missing\n")
         return hits
     x = math.nan
-    if cell not in MISSING:
-        x = (
-            days(cell, column["date_format"])
-            if column["kind"] == "dates"
-            else number(cell, column["decimal"])
-        )
+    if cell not in MISSING and column["kind"] == "dates":
+        x = days(cell, column["date_format"])
+    elif cell not in MISSING:
+        x = number(cell, column["decimal"])
+        if x in [float(code) for code in column["missing"] if re.fullmatch(r"[-+]?\d+\.?\d*", code)]:
+            x = math.nan
     trend = float(np.clip(x, *column["limits"])) if column["limits"] else x
     if column["log_unit"]:
         trend = math.log1p((trend - column["limits"][0]) / column["log_unit"])
@@ -81,7 +88,7 @@ def encode(row: dict[str, str], place: str) -> list[float]:
         try:
             found += features(row[column["name"]].strip(), column)
         except ValueError as error:
-            raise ValueError(f"{place}, column {column['name']}: {error}; write it as in training") from None
+            raise ValueError(f"{place}, column {column['name']}: {error}") from None
     return found
 
 
@@ -106,7 +113,8 @@ def predict(rows: list[dict[str, str]]) -> list[Any]:
 def read(path: Path) -> list[dict[str, str]]:
     """Return the rows of a CSV file; raises ValueError if they lack a column of the model."""
     with path.open(encoding="utf-8-sig", newline="") as file:
-        header, *rows = [cells for cells in csv.reader(file) if ",".join(cells).strip()] or [[]]
+        lines = [cells for cells in csv.reader(file, strict=True) if cells and not ",".join(cells).isspace()]
+    header, *rows = lines or [[]]
     header = [name.strip() for name in header]
     for column in DESCRIBED["columns"]:
         if header.count(column["name"]) != 1:

@@ -2,6 +2,7 @@
 
 import json
 import runpy
+import shutil
 import zipfile
 from csv import DictReader
 from pathlib import Path
@@ -15,6 +16,7 @@ from torch import nn
 import hearsay
 from node.workloads.shipping.program import Deciding, Untraceable, save_onnx, save_program
 from node.workloads.tables.table import encode_rows
+from protocol.data.columns import Column
 from protocol.data.labels import LabelCode
 from protocol.data.schema import SampleForm, Schema
 from protocol.data.stored import read_schema, with_decoding
@@ -91,6 +93,7 @@ def test_the_example_names_the_fault_of_a_file(tmp_path, capsys, monkeypatch):
         "ward,day,age\nsouth,2024-03-01,61,5\n": "row 1 has 4 cells, but the header has 3",
         "age,ward,day\n61,south,2024-03-01\n61 y,south,2024-03-01\n": "row 2, column age: could not convert",
         "age,ward,day\n61,south,1.3.2024\n": "row 1, column day: ",
+        'age,ward,day,note\n61,south,2024-03-01,"see\n62,south,2024-03-01,\n': "unexpected end of data",
     }
     capsys.readouterr()
     for content, fault in faults.items():
@@ -106,6 +109,23 @@ def test_the_example_names_the_fault_of_a_file(tmp_path, capsys, monkeypatch):
         file.write_text("age, ward, day\n" + "30, south, 2024-03-01\n \n" * num_rows)
         runpy.run_path(str(example), run_name="__main__")
         assert capsys.readouterr().out == "well\n" * num_rows
+
+
+def test_the_example_reads_cells_as_training_does(tmp_path):
+    column = Column(name="x", kind="numbers", fill=7.0).model_dump(mode="json")
+    (tmp_path / "columns.json").write_text(json.dumps({"columns": [column], "match_case": False}))
+    example = runpy.run_path(shutil.copy(ROOT / "node/workloads/shipping/example.py", tmp_path))
+
+    def read(cell, decimal):
+        return example["features"](cell, column | {"missing": ["-999", "none"], "decimal": decimal})[0]
+
+    assert [read(cell, "auto") for cell in ("True", "false", "-999.00", "none", "1.5")] == [1, 0, 7, 7, 1.5]
+    assert [read(cell, ",") for cell in ("61,5", "1.234", "1.234.567,5")] == [61.5, 1234, 1234567.5]
+    for cell in ("61.5", "0.125", "1.2345"):
+        with pytest.raises(ValueError, match="has a point, but training had decimal commas"):
+            read(cell, ",")
+    (tmp_path / "rows.csv").write_text('x\n1\n""\n\n2\n')
+    assert [row["x"] for row in example["read"](tmp_path / "rows.csv")] == ["1", "", "2"]
 
 
 @pytest.mark.filterwarnings("ignore:.*missing cells")
