@@ -254,9 +254,9 @@ class Averager:
         return self.outages.outage.alone_after(rounds_done) if self.outages else None
 
     @property
-    def is_alone(self) -> bool:
-        """Whether this site has lost all neighbours, and trains on without waiting for them."""
-        return self.outages is not None and self.outages.outage.has_given_up
+    def is_cut_off(self) -> bool:
+        """Whether this site has lost all neighbours before their end, and trains on without them."""
+        return self.outages is not None and self.outages.outage.is_cut_off
 
     @property
     def _measures_update(self) -> bool:

@@ -57,6 +57,11 @@ class Outage:
         self.has_given_up = not awaited
         return awaited
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the device has waited in vain for its neighbours, which may go on without it."""
+        return self.has_given_up and self.waited_s >= self.experiment.runtime.outage_wall_s
+
     def alone_after(self, rounds_done: int) -> int | None:
         """At the device's end, return the rounds up to its last exchange; None if near the run's end."""
         planned = None if self.experiment.budget.limited else self.experiment.planned_rounds

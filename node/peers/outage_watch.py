@@ -60,7 +60,7 @@ class OutageWatch:
         while peers.newest_round < round_ and (lost := outage.lost(peers.reachable())):
             if not outage.waits_for(lost, {*peers.left, *self.control.finished}):
                 self._is_announced = peers.is_alone = True
-                why = "have finished" if outage.waited_s < runtime.outage_wall_s else "have not returned"
+                why = "have not returned" if outage.is_cut_off else "have finished"
                 say(f"device {peers.device} is alone after round {round_}: its neighbours {why}")
                 return
             if outage.waited_s >= QUIET_WALL_S and not self._is_announced:

@@ -40,6 +40,8 @@ class StoredModel:
         self._rounds = 0
         """The number of rounds of the last model that this process has stored or begun with."""
         self._has_own_checkpoints = False
+        self._has_stored_alone = False
+        """Whether the site has stored its model since it was cut off."""
         self._first: torch.Tensor | None = None
         """A sample of the model with which the run began."""
 
@@ -109,18 +111,17 @@ class StoredModel:
         return round_
 
     def save_if_due(self, averager: Averager, rounds: int) -> None:
-        """At the start of a round, store the model if `runtime.checkpoint_every` asks for it."""
+        """At the start of a round, store the model at `runtime.checkpoint_every`, or when cut off."""
+        is_cut_off = averager.is_cut_off
+        self._has_stored_alone &= is_cut_off
         every = averager.control.checkpoint_every
-        if every and not rounds % every and self.save(averager, rounds, self._model.x):
+        is_due = is_cut_off or (every and not rounds % every)
+        if is_due and self.save(averager, rounds, self._model.x):
             averager.watch.lap("checkpoint")
 
     def save(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
-        """Store the model after so many rounds, unless it is known or has diverged; return whether it was.
-
-        A site that is alone stores nothing. It waits for nobody, so its model would soon have the most
-        rounds, and replace what the others have learned together.
-        """
-        return rounds != self._rounds and not averager.is_alone and self._write(averager, rounds, x)
+        """Store the model after so many rounds, unless it is known or has diverged; return whether it was."""
+        return rounds != self._rounds and self._write(averager, rounds, x)
 
     def note_own_checkpoint(self, averager: Averager, rounds: int, x: torch.Tensor) -> None:
         """Record that the script saves the state of its peer, and so will choose the round to continue at."""
@@ -137,6 +138,10 @@ class StoredModel:
         self._file = None  # the script may still save its peer's state
 
     def _write(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
+        # A site that is cut off waits for nobody. Its model would soon have the most rounds, and replace
+        # what the others have learned together.
+        if self._has_stored_alone and averager.is_cut_off:
+            return False
         if averager.secure:  # any other may show what this site has learned alone
             x = averager.secure.sums.common
         if self._file is None or not is_finite(x):
@@ -160,6 +165,7 @@ class StoredModel:
             warn(f"a checkpoint cannot be written ({error.strerror or error})")
             return False
         self._rounds = rounds
+        self._has_stored_alone = averager.is_cut_off
         return True
 
 

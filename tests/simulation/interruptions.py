@@ -105,7 +105,7 @@ def runs_continue_from_the_newest_model(fleet):
             ]
             if fleet.plan.has_scripts:
                 rounds = [r for r in rounds if not one.rounds[r].began_alone]
-                if one.process.exit_code > 0 and one.process in fleet.struck and not one.averager.is_alone:
+                if one.process.exit_code > 0 and one.process in fleet.struck and not one.averager.is_cut_off:
                     rounds.append(max(one.rounds))  # at SIGTERM; that round's exchange may not have counted
             stored[one.device] = max([stored[one.device], *rounds])
         if fleet.experiment.aggregation.kind == "server" and fleet.plan.has_scripts:

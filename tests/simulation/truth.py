@@ -35,7 +35,7 @@ class Round:
     """What mixing and corrections have added to the model; balanced ones sum to zero over the devices."""
     num_steps: int
     began_alone: bool
-    """Whether the device had given up on its neighbours when the round began."""
+    """Whether the device had waited in vain for its neighbours when the round began."""
 
 
 @dataclass
@@ -129,7 +129,7 @@ class Truth:
             if not averager.timer:
                 self._work(averager)
         trained = values.copy()
-        began_alone = averager.is_alone
+        began_alone = averager.is_cut_off
         outcome = _end_round(averager, round_, learned)
         life.model, newest = values.copy(), self.newest(values)
         life.has_finished = round_ + 1 == self._num_rounds

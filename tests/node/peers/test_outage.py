@@ -22,11 +22,13 @@ def test_a_site_waits_ten_minutes_in_each_outage_but_not_for_the_finished():
     assert outage.waits_for(outage.lost(UP), finished={2}) == [1]
     outage.waited_s = 600
     assert (outage.waits_for([1, 2], ()), outage.has_given_up) == ([], True)
+    assert outage.is_cut_off
     outage.add_round(6, {1: "", 2: "dead"}, ())
     assert (outage.lost(UP), outage.has_given_up) == ([], False)
     outage.add_round(7, BOTH, ())
     assert outage.waits_for(outage.lost(UP), ()) == [1, 2]
     assert not outage.waits_for([1, 2], finished={1, 2})
+    assert not outage.is_cut_off
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """Which model a script continues from: the stored one, or the weights with which it joins."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import torch
@@ -8,7 +9,7 @@ import torch
 import hearsay
 from node.script.stored_model import StoredModel
 
-AVERAGER = SimpleNamespace(secure=None, is_alone=False, radio=SimpleNamespace(air_s=0.0, spent_j=0.0))
+AVERAGER = SimpleNamespace(secure=None, is_cut_off=False, radio=SimpleNamespace(air_s=0.0, spent_j=0.0))
 FIRST, OTHER, WAY = torch.randn(3, 1000, generator=torch.Generator().manual_seed(0))
 
 
@@ -45,3 +46,17 @@ def test_a_finished_script_stores_nothing_when_it_saves_its_state(stopped, tmp_p
     stopped.remove()
     stopped.note_own_checkpoint(AVERAGER, 8, FIRST + WAY)
     assert process(FIRST).find(tmp_path) is None
+
+
+def test_a_site_stores_once_each_time_that_it_is_cut_off(stopped, tmp_path):
+    def stored_after(rounds, *, is_cut_off):
+        changed = {"is_cut_off": is_cut_off, "control": SimpleNamespace(checkpoint_every=10), "watch": Mock()}
+        averager = SimpleNamespace(**vars(AVERAGER) | changed)
+        stopped.save_if_due(averager, rounds)
+        if rounds == 11:  # the script saves its own state, and then gets SIGTERM
+            stopped.note_own_checkpoint(averager, rounds, FIRST)
+            stopped.save(averager, rounds, FIRST)
+        return process(OTHER).find(tmp_path).rounds
+
+    found = [stored_after(rounds, is_cut_off=rounds not in (8, 12)) for rounds in range(8, 15)]
+    assert found == [7, 9, 9, 9, 9, 13, 13]
