@@ -255,7 +255,7 @@ class Averager:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether this site has lost all neighbours before their end, and trains on without them."""
+        """Whether this site trains alone, because no neighbour returned within `runtime.outage_wall_s`."""
         return self.outages is not None and self.outages.outage.is_cut_off
 
     @property

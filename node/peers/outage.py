@@ -59,7 +59,7 @@ class Outage:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether the device has waited in vain for its neighbours, which may go on without it."""
+        """Whether the site has stopped waiting for lost neighbours because `outage_wall_s` has passed."""
         return self.has_given_up and self.waited_s >= self.experiment.runtime.outage_wall_s
 
     def alone_after(self, rounds_done: int) -> int | None:

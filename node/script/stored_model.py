@@ -41,7 +41,7 @@ class StoredModel:
         """The number of rounds of the last model that this process has stored or begun with."""
         self._has_own_checkpoints = False
         self._has_stored_alone = False
-        """Whether the site has stored its model since it was cut off."""
+        """Whether the site has stored its model since it lost all neighbours and began to train alone."""
         self._first: torch.Tensor | None = None
         """A sample of the model with which the run began."""
 
@@ -111,7 +111,10 @@ class StoredModel:
         return round_
 
     def save_if_due(self, averager: Averager, rounds: int) -> None:
-        """At the start of a round, store the model at `runtime.checkpoint_every`, or when cut off."""
+        """At the start of a round, store the model if `runtime.checkpoint_every` asks for it.
+
+        A site also stores it once when it has lost all neighbours, and begins to train alone.
+        """
         is_cut_off = averager.is_cut_off
         self._has_stored_alone &= is_cut_off
         every = averager.control.checkpoint_every
@@ -138,8 +141,8 @@ class StoredModel:
         self._file = None  # the script may still save its peer's state
 
     def _write(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
-        # A site that is cut off waits for nobody. Its model would soon have the most rounds, and replace
-        # what the others have learned together.
+        # Without exchanges, a site's rounds are shorter. Its model would soon have the most rounds, and at a
+        # resume replace what the others have learned together.
         if self._has_stored_alone and averager.is_cut_off:
             return False
         if averager.secure:  # any other may show what this site has learned alone

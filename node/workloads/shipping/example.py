@@ -82,7 +82,10 @@ def features(cell: str, column: dict[str, Any]) -> list[float]:
 
 
 def encode(row: dict[str, str], place: str) -> list[float]:
-    """Return the features of a row; raises ValueError with the place and the column of a bad cell."""
+    """Return the model's inputs for one row of a table.
+
+    Raises ValueError for a bad cell, naming its column and `place`, such as "row 3".
+    """
     found = []
     for column in DESCRIBED["columns"]:
         try:
