@@ -2,7 +2,8 @@
 
 import pytest
 
-from coordinator.network.graphs import build, connecting_radius_m
+from coordinator.network.connectivity import connecting_radius_m
+from coordinator.network.graphs import build
 from coordinator.network.network import lay_out
 from protocol.experiment.files.toml_file import load, load_stages
 from tests.support import ROOT

@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 
 from coordinator.network import graphs as topology
-from coordinator.network.graphs import build, connecting_radius_m
+from coordinator.network.connectivity import connecting_radius_m
+from coordinator.network.graphs import build
 from protocol.errors import BadInput
 from protocol.experiment.sections.graph import Graph
 

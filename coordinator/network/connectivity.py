@@ -1,0 +1,77 @@
+"""Whether a graph of devices is connected, and what would connect it."""
+
+from collections.abc import Sequence
+from decimal import ROUND_CEILING, Context
+
+import networkx as nx
+import numpy as np
+from scipy.sparse.csgraph import minimum_spanning_tree
+from scipy.spatial.distance import pdist, squareform
+
+from protocol.components.loader import short
+from protocol.errors import BadInput
+from protocol.experiment.sections.graph import Graph
+
+_NUM_NAMED = 8
+
+
+def check_connected(network: "nx.Graph[int]", graph: Graph, names: Sequence[str]) -> None:
+    """Raise BadInput unless every device can be reached from every other; names: those in a trace."""
+    # The largest component counts as the network; of equal ones, the one with the lowest device number.
+    parts = sorted(nx.connected_components(network), key=lambda part: (-len(part), min(part)))
+    if len(parts) == 1:
+        return
+    cut_off = sorted(set(network) - parts[0])
+    named = ", ".join(repr(names[device][:40]) if names else str(device) for device in cut_off[:_NUM_NAMED])
+    more = f" and {len(cut_off) - _NUM_NAMED} more" if len(cut_off) > _NUM_NAMED else ""
+    raise BadInput(
+        f"graph.kind = {short(graph.kind)}: the graph has {len(parts)} components; cut off from the largest: "
+        f"{'device' if len(cut_off) == 1 else 'devices'} {named}{more}; {_what_would_connect(network, graph)}"
+    )
+
+
+def _what_would_connect(network: "nx.Graph[int]", graph: Graph) -> str:
+    match graph.kind:
+        case "geometric":
+            enough_m = connecting_radius_m(network)
+            return f"raise graph.radius_m to {enough_m:g} m or more (now {graph.radius_m:g} m)"
+        case "erdos_renyi":
+            likely = _connecting_probability(len(network))
+            return (
+                f"raise graph.probability (now {graph.probability:g}; from {likely:.2g} on nearly every draw "
+                "is connected) or try another seed"
+            )
+        case "watts_strogatz":
+            return (
+                f"raise graph.degree (now {graph.degree}), lower graph.probability "
+                f"(now {graph.probability:g}) or try another seed"
+            )
+        case "edges":
+            return f"add edges to {graph.file} that connect them"
+        case "trace":
+            return (
+                "neighbours must receive each other's packets; remove these devices from trace.devices, or "
+                "use more trace.channels or a lower trace.min_delivery"
+            )
+        case _:
+            return "return edges that connect them"
+
+
+def connecting_radius_m(network: "nx.Graph[int]") -> float:
+    """Return the smallest radius that connects these positions, rounded up to four digits.
+
+    It is the longest edge of their minimum spanning tree: a smaller radius separates the two sides of it.
+    """
+    positions_m = np.array(list(nx.get_node_attributes(network, "point_m").values()))
+    # All pairs of 4,096 devices are 128 MB as one array, and gigabytes as a networkx graph.
+    longest_m = float(minimum_spanning_tree(squareform(pdist(positions_m))).max())
+    return float(Context(prec=4, rounding=ROUND_CEILING).create_decimal_from_float(longest_m))
+
+
+def _connecting_probability(num_devices: int) -> float:
+    """Return the edge probability p at which the expected number of isolated devices is 0.05.
+
+    That number is n (1 - p)^(n - 1). Isolated devices are the usual reason why a random graph is not
+    connected (Erdos and Renyi, 1959).
+    """
+    return 1.0 - float((0.05 / num_devices) ** (1 / (num_devices - 1)))
