@@ -13,7 +13,7 @@ from protocol.experiment.files.resolve import settings_in
 from protocol.experiment.files.toml_text import parse_toml
 
 BEST_COMMENT = "2-bit gossip; or dpsgd, fedavg"
-RECIPE_COMMENT = "while unedited, these settings give way to yours"
+RECIPE_COMMENT = "overridable defaults; do not edit values here"
 LIST_COLUMNS = 100
 
 
