@@ -41,6 +41,8 @@ OUTPUTS = {
     "events": ("Event", "coordinator"),
 }
 """JSON that commands print or write -> its type, and the folder in which that is defined."""
+RECEIVED = ("GossipStep", "Answers", "Heard")
+"""Classes that custom methods receive, and that `hearsay` does not export."""
 LIMITS = {
     "minimum": "at least",
     "exclusiveMinimum": "above",
@@ -121,7 +123,7 @@ def _walk(schema, root, key="", within=()):
 
 
 def _defined(name, folder):
-    pattern = re.compile(rf"^(class {name}\(|{name}(: TypeAlias)? = )", re.MULTILINE)
+    pattern = re.compile(rf"^(class {name}[(:]|{name}(: TypeAlias)? = )", re.MULTILINE)
     (file,) = (file for file in ROOT.glob(f"{folder}/**/*.py") if pattern.search(file.read_text()))
     return getattr(import_module(".".join(file.relative_to(ROOT).with_suffix("").parts)), name)
 
@@ -171,6 +173,9 @@ def python_names():
     for name, one in vars(testing).items():
         if name.startswith("check_"):
             yield from _described(f"python hearsay.testing.{name}", one)
+    for name in RECEIVED:  # users never construct them, so only their members count
+        facts = _described(f"python {name}", _defined(name, "node/aggregation"))
+        yield from (fact for fact in facts if fact[0].startswith(f"python {name}."))
 
 
 def _described(name, thing):
