@@ -1,4 +1,4 @@
-"""The experiment files that `hearsay init` of release 0.6 wrote keep their meaning."""
+"""The experiment files that `hearsay init` of releases 0.6 and 0.8 wrote keep their meaning."""
 
 import json
 from pathlib import Path
@@ -7,8 +7,10 @@ import pytest
 
 import hearsay
 from tests.releases.surface import broken
+from tests.support.stored_study import copy_study
 
 STORED = Path(__file__).with_name("stored") / "format6"
+WITH_RECIPES = STORED.with_name("format8")
 WITH_VALIDATION = ("classes", "regression", "sites", "images")
 
 
@@ -21,14 +23,31 @@ def flatten(table, prefix=""):
             yield prefix + name, value
 
 
-@pytest.mark.parametrize("name", ["default", "private", *WITH_VALIDATION])
-def test_file_gives_the_same_settings(name, notes):
-    file = STORED / f"init/{name}.toml"
+def assert_same_settings(stored, name):
+    file = stored / f"init/{name}.toml"
     text = file.with_suffix(".json").read_text()
-    recorded = json.loads(text.replace('"/tmp/study', f'"{STORED.resolve()}'))
+    recorded = json.loads(text.replace('"/tmp/study', f'"{stored.resolve()}'))
     today = json.loads(hearsay.load_experiment(file).model_dump_json())
     assert not broken(dict(flatten(recorded)), dict(flatten(today)))
+
+
+@pytest.mark.parametrize("name", ["default", "private", *WITH_VALIDATION])
+def test_file_gives_the_same_settings(name, notes):
+    assert_same_settings(STORED, name)
     assert not notes()
+
+
+@pytest.mark.parametrize("name", ["default", "sites", "log"])
+def test_file_with_a_recipe_gives_the_same_settings(name, notes, tmp_path):
+    assert_same_settings(copy_study(WITH_RECIPES, tmp_path), name)
+    assert not notes()
+
+
+@pytest.mark.parametrize("name", ["sites", "log"])
+def test_recipe_gives_way(name, tmp_path):
+    file = copy_study(WITH_RECIPES, tmp_path) / f"init/{name}.toml"
+    assert hearsay.load_experiment(file).training.optimiser == "adamw"
+    assert hearsay.load_experiment(file, {"training.momentum": 0.9}).training.optimiser == "sgd"
 
 
 @pytest.mark.parametrize("name", WITH_VALIDATION)

@@ -14,7 +14,7 @@ from tests.support.runs import RUN_WALL_S, contents, end_session, events, parame
 def copy_study(stored, tmp_path):
     """Return a copy of the folders, in which runs find their tables and keys."""
     copy = shutil.copytree(stored, tmp_path / "study")
-    for file in (*copy.rglob("experiment.toml"), *copy.rglob("invited.json")):
+    for file in (*copy.rglob("experiment.toml"), *copy.rglob("invited.json"), *copy.glob("init/*.toml")):
         file.write_text(file.read_text().replace('"/tmp/study', f'"{copy}'))
     for file in copy.glob("*/experiment.invitations/*"):
         file.chmod(0o600)

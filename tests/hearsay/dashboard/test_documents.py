@@ -26,8 +26,9 @@ STORED = ROOT / "tests" / "releases" / "stored"
 EQUAL = ("rounds", "accuracy_mean", "loss_mean", "joules", "air_s", "wall_s", "bytes_sent", "packets_lost")
 
 
-def test_earlier_releases_have_the_numbers_of_their_summaries(tmp_path):
+def test_earlier_releases_have_the_numbers_of_their_summaries(tmp_path, monkeypatch):
     """The copy has no summaries, so all its numbers come from the logs."""
+    monkeypatch.setattr("hearsay.dashboard.catalogue.MAX_DEPTH", 6)  # the stored runs of a tuning
     copy = shutil.copytree(STORED, tmp_path / "copy", ignore=shutil.ignore_patterns("summary.json"))
     files = {path: path.stat().st_mtime_ns for path in [copy, *copy.rglob("*")]}
     runs = json.loads(embedded(copy))["runs"]
