@@ -13,11 +13,17 @@ from protocol.components.loader import call, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import Data
+from protocol.host.notes import warn
 from protocol.random_streams import Purpose, stream
+from protocol.redraws import passes, usable_seed
 
 Indices = npt.NDArray[np.int64]
 Labels = npt.NDArray[np.int64 | np.float32]
 _MAX_DRAWS = 1000
+
+
+class _SmallDevice(BadInput):
+    """A draw has left a device fewer samples than `data.min_samples_per_device`."""
 
 
 def partition(
@@ -36,6 +42,26 @@ def partition(
     """
     num_devices -= num_empty
     check_num_samples(len(labels), num_devices, data)
+
+    def draw(seed: int) -> list[Indices]:
+        return _drawn(labels, num_devices, data, seed, groups, num_empty)
+
+    try:
+        return draw(seed)
+    except _SmallDevice:
+        if (other := usable_seed(seed, passes(draw))) == seed:
+            raise
+    warn(
+        f"data.partition = {short(data.partition)}: seed {seed} leaves a device fewer than "
+        f"data.min_samples_per_device = {data.min_samples_per_device}, so the partition is drawn again"
+    )
+    return draw(other)
+
+
+def _drawn(
+    labels: Labels, num_devices: int, data: Data, seed: int, groups: Indices | None, num_empty: int
+) -> list[Indices]:
+    """Return the partition that a seed draws; `num_devices` leaves out the servers without data."""
     rng = stream(seed, Purpose.PARTITION)
     match data.partition:
         case "iid":
@@ -71,6 +97,18 @@ def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
             f"data.shards_per_device = {data.shards_per_device}: {num_samples} training samples are too few "
             f"for {num_shards} shards and {data.min_samples_per_device} samples per device; lower it"
         )
+
+
+def may_suffice(groups: npt.NDArray[np.generic], num_devices: int, data: Data) -> bool:
+    """Return False if no seed can partition the samples of these groups; groups: that of each sample."""
+    if len(groups) < num_devices * data.min_samples_per_device:
+        return False
+    if data.partition != "groups":
+        return True
+    sizes = np.unique(groups, return_counts=True)[1]
+    if len(sizes) == num_devices:
+        return bool(sizes.min() >= data.min_samples_per_device)
+    return len(sizes) > num_devices
 
 
 def check_split(num_samples: int | None, num_devices: int, data: Data, *, seed: int) -> None:
@@ -117,7 +155,7 @@ def _by_group(
         owner[group] = held.argmin()
         held[owner[group]] += sizes[group]
     if held.min() < data.min_samples_per_device:
-        raise BadInput(
+        raise _SmallDevice(
             f"data.min_samples_per_device = {data.min_samples_per_device}: by groups, a device has only "
             f"{held.min()} samples; lower it"
         )
@@ -156,7 +194,7 @@ def _own(
     least = min(map(len, parts))
     if least < data.min_samples_per_device:
         hint = "; for a server without data, set aggregation.server_trains = false"
-        raise BadInput(
+        raise _SmallDevice(
             f"{where}: gives a device {least} samples, below data.min_samples_per_device = "
             f"{data.min_samples_per_device}{'' if num_empty or len(parts[0]) else hint}"
         )

@@ -55,6 +55,7 @@ class Purpose(IntEnum):
     POLICY = 80
     POLICY_ROUNDING = 81
     HARVEST = 82
+    REDRAW = 83
 
 
 class _Key(ISeedSequence):

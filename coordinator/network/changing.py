@@ -10,7 +10,7 @@ from scipy.sparse import csr_array, diags_array
 from scipy.sparse.csgraph import connected_components
 
 from coordinator.network.custom_graph import can_vary
-from coordinator.network.graphs import DeviceGraph, given_edges, placed
+from coordinator.network.graphs import DeviceGraph, given_edges, placed, with_repair_of
 from coordinator.network.mixing_matrix import SparseFloats
 from coordinator.network.stability.convergence import (
     MIN_ROUNDS,
@@ -121,6 +121,8 @@ def sample_rounds(experiment: Experiment, fixed: "DeviceGraph | None") -> tuple[
     if experiment.graph.changes:
         _check_repeatable(experiment, topology, rounds[:_NUM_REPEATED])
     graph = placed(first_m, topology.source.possible().tolist())
+    if fixed is not None:
+        graph = with_repair_of(graph, fixed)
     if experiment.mobility.kind != "none" and uses.any():
         usual_m = float(sums_m.sum() / uses.sum())
         for a, b, link in graph.edges(data=True):

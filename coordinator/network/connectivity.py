@@ -8,6 +8,7 @@ import numpy as np
 from scipy.sparse.csgraph import minimum_spanning_tree
 from scipy.spatial.distance import pdist, squareform
 
+from protocol.arrays import Floats
 from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.sections.graph import Graph
@@ -39,12 +40,12 @@ def _what_would_connect(network: "nx.Graph[int]", graph: Graph) -> str:
             likely = _connecting_probability(len(network))
             return (
                 f"raise graph.probability (now {graph.probability:g}; from {likely:.2g} on nearly every draw "
-                "is connected) or try another seed"
+                "is connected)"
             )
         case "watts_strogatz":
             return (
-                f"raise graph.degree (now {graph.degree}), lower graph.probability "
-                f"(now {graph.probability:g}) or try another seed"
+                f"raise graph.degree (now {graph.degree}) or lower graph.probability "
+                f"(now {graph.probability:g})"
             )
         case "edges":
             return f"add edges to {graph.file} that connect them"
@@ -62,10 +63,35 @@ def connecting_radius_m(network: "nx.Graph[int]") -> float:
 
     It is the longest edge of their minimum spanning tree: a smaller radius separates the two sides of it.
     """
+    longest_m = float(minimum_spanning_tree(_distances_m(network)).max())
+    return float(Context(prec=4, rounding=ROUND_CEILING).create_decimal_from_float(longest_m))
+
+
+def connecting_links(network: "nx.Graph[int]") -> list[tuple[int, int]]:
+    """Return the links of least total length that connect a graph, one fewer than it has components."""
+    # The spanning tree prefers the existing edges. Their cost is not 0, which would mean that there is none.
+    distances_m = _distances_m(network)
+    costs = 2 + distances_m / distances_m.max()
+    for a, b in network.edges:
+        costs[a, b] = 1
+    tree = minimum_spanning_tree(costs)
+    links = np.sort(np.transpose(tree.nonzero())).tolist()
+    return sorted((a, b) for a, b in links if not network.has_edge(a, b))
+
+
+def describe_links(network: "nx.Graph[int]", links: Sequence[tuple[int, int]]) -> str:
+    """Return the words for the links that have connected a graph, with their lengths."""
+    named = ", ".join(f"{a}-{b} ({network.edges[a, b]['distance_m']:.4g} m)" for a, b in links[:_NUM_NAMED])
+    if len(links) == 1:
+        return f"the shortest link that connects it: {named}"
+    return f"the {len(links)} shortest links that connect it: {named}{', ...' * (len(links) > _NUM_NAMED)}"
+
+
+def _distances_m(network: "nx.Graph[int]") -> Floats:
+    """Return the distances between all devices, shape (n, n)."""
     positions_m = np.array(list(nx.get_node_attributes(network, "point_m").values()))
     # All pairs of 4,096 devices are 128 MB as one array, and gigabytes as a networkx graph.
-    longest_m = float(minimum_spanning_tree(squareform(pdist(positions_m))).max())
-    return float(Context(prec=4, rounding=ROUND_CEILING).create_decimal_from_float(longest_m))
+    return squareform(pdist(positions_m))
 
 
 def _connecting_probability(num_devices: int) -> float:

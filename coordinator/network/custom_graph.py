@@ -15,7 +15,7 @@ from coordinator.network.snr_matrix import square_matrix
 from protocol.arrays import Floats
 from protocol.components.loader import call, load, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.graph import Graph
 from protocol.topology.given import FOR_MATRIX, GivenEdge, check_devices, weighted_edges
@@ -53,11 +53,18 @@ def takes_round(graph: Graph) -> bool:
     return round_ is not None and round_.default is round_.empty and "round" not in thaw(graph.options)
 
 
+def takes(graph: Graph, *names: str) -> bool:
+    """Return whether a graph comes from a custom function that takes one of these arguments."""
+    if not is_custom(graph.kind):
+        return False
+    parameters = signature(load("graph.kind", graph.kind)).parameters.values()
+    return any(one.name in names or one.kind is one.VAR_KEYWORD for one in parameters)
+
+
 def can_vary(experiment: Experiment) -> bool:
     """Say whether the function of a changing graph takes anything that depends on the round."""
     varying = {"round", "rng", *["positions_m"] * (experiment.mobility.kind != "none")}
-    parameters = signature(load("graph.kind", experiment.graph.kind)).parameters.values()
-    return any(one.name in varying or one.kind is one.VAR_KEYWORD for one in parameters)
+    return takes(experiment.graph, *varying)
 
 
 def _pairs(found: Any, graph: Graph, num_devices: int, where: str) -> list[tuple[int, int]]:  # noqa: ANN401

@@ -3,18 +3,20 @@
 All functions are pure: a graph depends only on the experiment and its seed. Devices are the nodes 0 to n-1.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from math import dist, sqrt
 from typing import TypeAlias
 
 import networkx as nx
 import numpy as np
 
-from coordinator.network.connectivity import check_connected
-from coordinator.network.custom_graph import custom_edges
+from coordinator.network.connectivity import check_connected, connecting_links, describe_links
+from coordinator.network.custom_graph import custom_edges, takes
 from coordinator.network.mixing_matrix import spectral_gap
 from coordinator.network.traces.measured import MeasuredNetwork, measured_of
 from protocol.arrays import Floats
+from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import clusters_of
@@ -22,6 +24,7 @@ from protocol.experiment.placement import first_places_m
 from protocol.experiment.sections.graph import Graph
 from protocol.radio.replay import Tracks
 from protocol.random_streams import Purpose, sub_seed
+from protocol.redraws import are_rare, redraw_seed
 from protocol.topology.given import GivenEdge, splits_weights
 
 DeviceGraph: TypeAlias = "nx.Graph[int]"
@@ -29,6 +32,7 @@ DeviceGraph: TypeAlias = "nx.Graph[int]"
 # About every other random regular graph meets the Ramanujan bound.
 _MAX_DRAWS = 100
 _GIVEN = "given"
+_REPAIR = "repair"
 
 
 def graph_of(experiment: Experiment) -> DeviceGraph:
@@ -37,8 +41,9 @@ def graph_of(experiment: Experiment) -> DeviceGraph:
     if experiment.aggregation.num_servers > 1:  # the graph is that of the edge servers
         clusters, seed = clusters_of(experiment), experiment.seed
         edges = [(server, client) for server, *clients in clusters for client in clients]
-        edges += build(settings, len(clusters), seed=seed).edges
-        return placed(first_places_m(settings.area_m, experiment.devices, seed), edges)
+        backhaul = build(settings, len(clusters), seed=seed)
+        graph = placed(first_places_m(settings.area_m, experiment.devices, seed), [*edges, *backhaul.edges])
+        return with_repair_of(graph, backhaul)
     # The devices stand where they would in any other graph.
     if kind == "server" or (kind == "none" and settings.has_edges_by_round):
         settings = Graph(kind="star", area_m=settings.area_m)
@@ -56,6 +61,18 @@ def given_edges(graph: DeviceGraph) -> tuple[GivenEdge, ...]:
     return edges
 
 
+def repair_of(graph: DeviceGraph) -> str:
+    """Return a line on how the graph of an unlucky seed was connected; empty if there was no need."""
+    line: str = graph.graph.get(_REPAIR, "")
+    return line
+
+
+def with_repair_of(graph: DeviceGraph, origin: DeviceGraph) -> DeviceGraph:
+    """Return a graph after noting in it the repair of the one from which it was made."""
+    graph.graph[_REPAIR] = repair_of(origin)
+    return graph
+
+
 def build(
     graph: Graph,
     num_devices: int,
@@ -69,24 +86,64 @@ def build(
     Distances follow from `point_m`, which also has the height if a trace gives one.
     Positions are uniform in the square of side `area_m`, unless a trace has them. Only the edges of a
     geometric graph depend on them: neighbours on a ring may stand far apart. A torus of two rows and a ring
-    of two devices have single edges. Raises BadInput if the graph is not connected; the message names the
-    devices that are cut off, and a setting that would connect them.
+    of two devices have single edges. A graph that only this seed leaves disconnected is repaired, as
+    `repair_of` says. Any other disconnected graph raises BadInput, whose message names the devices that are
+    cut off, and a setting that would connect them.
 
     splits: whether the given weights that a device sends sum to 1, instead of those that it receives.
     """
-    positions_m = first_places_m(graph.area_m, num_devices, seed)
-    if measured and measured.replay and measured.replay.waypoints:
-        positions_m = Tracks(measured.replay, num_devices).places_m(0)
+
+    def positions_m(seed: int) -> Floats:
+        if measured and measured.replay and measured.replay.waypoints:
+            return Tracks(measured.replay, num_devices).places_m(0)
+        return first_places_m(graph.area_m, num_devices, seed)
+
     if measured and graph.kind == "trace":
-        network = placed(positions_m, measured.edges)
-    elif graph.is_custom:
-        edges = custom_edges(graph, positions_m[:, :2].copy(), seed, splits=splits)
-        network = placed(positions_m, (edge[:2] for edge in edges))
-        if graph.weights == "given" or graph.directed:
-            network.graph[_GIVEN] = tuple(edges)
+        network = placed(positions_m(seed), measured.edges)
     else:
-        network = placed(positions_m, _edges(graph, placed(positions_m, ()), seed))
+        network = _drawn(graph, positions_m(seed), seed, splits=splits)
+    if not nx.is_connected(network):
+        network = _repaired(network, graph, positions_m, seed, splits=splits)
     check_connected(network, graph, measured.names if measured else ())
+    return network
+
+
+def _drawn(graph: Graph, positions_m: Floats, seed: int, *, splits: bool) -> DeviceGraph:
+    """Return the graph that a seed gives for these positions, whether it is connected or not."""
+    if not graph.is_custom:
+        return placed(positions_m, _edges(graph, placed(positions_m, ()), seed))
+    edges = custom_edges(graph, positions_m[:, :2].copy(), seed, splits=splits)
+    network = placed(positions_m, (edge[:2] for edge in edges))
+    if graph.weights == "given" or graph.directed:
+        network.graph[_GIVEN] = tuple(edges)
+    return network
+
+
+def _repaired(
+    network: DeviceGraph, graph: Graph, positions_m: Callable[[int], Floats], seed: int, *, splits: bool
+) -> DeviceGraph:
+    """Return a connected graph with the positions of a disconnected one, or else that graph itself.
+
+    Random edges are drawn again, and edges that follow from the positions get the shortest further links.
+    The positions stay, since runs with other graphs and methods are compared on the same seed.
+    """
+    has_random_edges = graph.kind in ("erdos_renyi", "watts_strogatz") or takes(graph, "seed")
+    follows_positions = graph.kind == "geometric" or takes(graph, "positions_m")
+    own_m = positions_m(seed)
+
+    def connects(places_m: Floats, other_seed: int) -> bool:
+        return nx.is_connected(_drawn(graph, places_m, other_seed, splits=splits))
+
+    if not (has_random_edges or follows_positions) or are_rare(lambda one: connects(positions_m(one), one)):
+        return network
+    fault = f"graph.kind = {short(graph.kind)}: the graph of seed {seed} is not connected"
+    if has_random_edges and (other := redraw_seed(seed, partial(connects, own_m))) is not None:
+        network = _drawn(graph, own_m, other, splits=splits)
+        network.graph[_REPAIR] = f"{fault}, so its edges are drawn again"
+    elif _GIVEN not in network.graph:  # only the user could give a new link its weight and direction
+        links = connecting_links(network)
+        network = placed(own_m, [*network.edges, *links])
+        network.graph[_REPAIR] = f"{fault}, so it gets {describe_links(network, links)}"
     return network
 
 
@@ -156,7 +213,7 @@ def _expander(num_devices: int, degree: int, seed: int) -> DeviceGraph:
             return candidate
     raise BadInput(
         f"graph.degree = {degree}: none of {_MAX_DRAWS} random regular graphs of {num_devices} devices "
-        f"is an expander; try another degree or seed"
+        f"is an expander; try another degree"
     )
 
 

@@ -13,7 +13,7 @@ from coordinator.network.changing import MAX_ROUNDS, Rounds, sample_rounds
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.custom_components import custom_components_of
 from coordinator.network.error_table import range_warnings
-from coordinator.network.graphs import DeviceGraph, first_points_m, given_edges, graph_of
+from coordinator.network.graphs import DeviceGraph, first_points_m, given_edges, graph_of, repair_of
 from coordinator.network.interference import Interference, follows_senders, slot_interference
 from coordinator.network.losses import GRID_DB, losses_on_grid, snrs_of_losses_db
 from coordinator.network.mixing_matrix import SparseFloats, given_matrix, mixing_matrix
@@ -102,6 +102,8 @@ class Network:
 
     def warnings(self, experiment: Experiment) -> Iterator[str]:
         """Yield a line for each doubt about the method or a trace, and each way in which the graph fails."""
+        if repair := repair_of(self.graph):
+            yield repair
         yield from unproven_warnings(experiment)
         yield from self.path_loss_warnings
         if experiment.radio.error_file and self.tables:

@@ -21,6 +21,7 @@ from protocol.link.access.medium_access import Turns
 from protocol.link.budgets import max_energy
 from protocol.link.budgets.step_rule import RunningMean, StepRule, bound_shape, round_costs
 from protocol.radio.hardware import Hardware, fleet
+from protocol.redraws import are_rare, passes
 from protocol.theory.caps import PlannedCosts, shortfall
 from protocol.theory.fitted import StepTable, best_rounds, plain_step_table, step_table
 from protocol.theory.local_steps import RoundForecast, decide
@@ -52,8 +53,7 @@ def estimate_costs(experiment: Experiment, cost: Cost, table: StepTable = ()) ->
     """
     devices = fleet(experiment)
     costs = exchange_costs(experiment, cost, [1] * len(devices))
-    for device, hardware in enumerate(devices):
-        _check_budget_covers_exchange(experiment, device, hardware, costs[device])
+    _check_budgets(experiment, costs)
     if table:
         experiment = experiment.model_copy(update={"rounds": best_rounds(table)})
     first = [0] * len(devices)
@@ -110,8 +110,7 @@ def estimate_server_costs(inputs: CostInputs) -> dict[int, CostEstimate]:
             ExchangeCost(float(radio_j) / rounds, max(float(air_s), 0.0) / rounds, 0.0)
             for radio_j, air_s in zip(costs.tx_j + costs.rx_j, costs.air_s - busy_s, strict=True)
         ]
-        for device, own in enumerate(devices):
-            _check_budget_covers_exchange(experiment, device, own, exchanges[device])
+        _check_budgets(experiment, exchanges)
     return {
         device: CostEstimate(
             local_steps=own.local_steps,
@@ -137,6 +136,27 @@ def exchange_costs(experiment: Experiment, cost: Cost, local_steps: Sequence[int
         exchange_s = np.minimum(exchange_s, taken_s)
         air_s, waiting_s = moments.mean(exchange_s), moments.mean(taken_s - exchange_s)
     return [ExchangeCost(*map(float, own)) for own in zip(cost.radio_j, air_s, waiting_s, strict=True)]
+
+
+def _check_budgets(experiment: Experiment, costs: Sequence[ExchangeCost]) -> None:
+    """Raise BadInput if a device cannot pay one round, unless only this seed has drawn such a device.
+
+    Then the device leaves like any other whose budget is spent. No run survives that of a server, or of a
+    device from which a fitted rule would take the number of rounds.
+    """
+    num_needed = experiment.devices if experiment.training.is_fitted else experiment.aggregation.num_servers
+    for device, hardware in enumerate(fleet(experiment)[:num_needed]):
+        _check_budget_covers_exchange(experiment, device, hardware, costs[device])
+
+    def check(seed: int) -> None:
+        for device, hardware in enumerate(fleet(experiment.model_copy(update={"seed": seed}))):
+            _check_budget_covers_exchange(experiment, device, hardware, costs[device])
+
+    try:
+        check(experiment.seed)
+    except BadInput:
+        if are_rare(passes(check)):
+            raise
 
 
 def _check_budget_covers_exchange(

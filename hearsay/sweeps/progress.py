@@ -125,9 +125,13 @@ class SweepView:
     def ended(self, point: Point, result: Result) -> None:
         """Process the result of a point, from this call or an earlier one."""
         self._count(point, result)
-        if result.summary and not self._is_tuning:  # poor candidates are expected
-            for warning in data_lines((), result.summary.warnings):
-                note(warning)
+        if not result.summary:
+            return
+        warnings = result.summary.warnings
+        if self._is_tuning:  # poor candidates are expected, so only the graph of the seed is worth a line
+            warnings = tuple(line for line in warnings if line == result.summary.graph_repair)
+        for warning in data_lines((), warnings):
+            note(warning)
 
     def _count(self, point: Point, result: Result) -> None:
         if result.before:

@@ -8,7 +8,7 @@
 6  likewise. The state of a peer keeps the tensors that a new peer lacks beside its text.
 7  has further fields in checkpoints and run folders, which a reader of format 6 would ignore or refuse.
 8  is that of release 0.8. The number tells its results from those of 0.7, which are kept as written.
-9  has further fields in summaries, which a reader of format 8 would ignore or refuse.
+9  has further fields in logs and summaries, which a reader of format 8 would ignore or refuse.
 """
 
 import json

@@ -1,13 +1,15 @@
 """Whether the graph gives a robust rule enough honest neighbours."""
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 
-from coordinator.network.graphs import DeviceGraph
+from coordinator.network.graphs import DeviceGraph, graph_of
 from protocol.errors import BadInput
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import clusters_of, nums_chosen
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
+from protocol.redraws import are_rare
 
 MAX_NAMED = 4
 """Devices that a message names."""
@@ -15,18 +17,35 @@ DENSER = "use a denser graph, such as graph.kind = expander or complete, or more
 
 
 def check_tolerance(experiment: Experiment, graph: DeviceGraph) -> None:
-    """Raise BadInput if no honest device has enough neighbours to ever move by the rule."""
+    """Raise BadInput if no honest device has enough neighbours to ever move by the rule.
+
+    A fixed graph that is so sparse only with this seed gets a warning instead. It is not repaired, since the
+    rule would then run on a denser graph than the rules that it is compared with.
+    """
     if _is_on_server(experiment) and (min(nums_chosen(experiment)) < (needed := _updates_needed(experiment))):
         raise BadInput(
             f"{_setting(experiment)}: needs {needed} updates in a round, and the server samples "
             f"{min(nums_chosen(experiment))} devices; raise aggregation.participation or devices"
         )
-    most = max(map(len, _honest_devices(experiment, graph).values()), default=0)
-    if 0 < most < _needed(experiment):
+    most = _most_neighbours(experiment, graph)
+    if 0 < most < _needed(experiment) and (experiment.links_change or are_rare(partial(_mixes, experiment))):
         raise BadInput(
             f"{_setting(experiment)}: needs {_needed(experiment)} neighbours, and no honest device has more "
             f"than {most}; {DENSER}"
         )
+
+
+def _most_neighbours(experiment: Experiment, graph: DeviceGraph) -> int:
+    return max(map(len, _honest_devices(experiment, graph).values()), default=0)
+
+
+def _mixes(experiment: Experiment, seed: int) -> bool:
+    """Return whether some honest device has enough neighbours in the graph of another seed."""
+    other = experiment.model_copy(update={"seed": seed})
+    try:
+        return _most_neighbours(other, graph_of(other)) >= _needed(other)
+    except BadInput:
+        return False
 
 
 def tolerance_warnings(experiment: Experiment, graph: DeviceGraph) -> Iterator[str]:

@@ -67,6 +67,8 @@ class Started(Message):
     has_positions: bool = True
     """Whether `positions_m` have an effect on the run; true in logs before format 6."""
     edges: tuple[Edge, ...]
+    graph_repair: str = ""
+    """How the graph was connected, if the seed drew a disconnected one."""
     has_measured_links: bool = False
     """Whether losses are those of a trace; an SNR is then the one at which the radio would lose as much."""
     links_change: bool = False

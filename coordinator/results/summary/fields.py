@@ -64,6 +64,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Why the results are not valid; empty for a valid run."""
     warnings: tuple[str, ...] = ()
     """What may be wrong with data or settings, though the run is valid."""
+    graph_repair: str = ""
+    """How the graph was connected, if the seed drew a disconnected one; `warnings` has this line, too."""
     reach: Reach | None = None
     """How far the training of the devices has spread; None (unknown) for rounds of releases up to 0.4."""
     choices: Choices = {}

@@ -105,6 +105,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
             *late_warnings(run, experiment),
             *spent_budgets(spent, experiment),
         ),
+        graph_repair=run.started.graph_repair,
         reach=reach_of(run, experiment),
         choices=run_choices(run, experiment),
         transport=experiment.transport.kind,

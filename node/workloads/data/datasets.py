@@ -1,7 +1,7 @@
 """The data of a device: opened, summarised for the agreement with all others, then encoded as agreed."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
@@ -31,7 +31,13 @@ from node.workloads.data.reader import Array, Found, Reader, fingerprint
 from node.workloads.data.recipe_split import for_earlier_model, plain_splits, unfit_warning
 from node.workloads.data.shared_source import SharedSamples, SharedSource
 from node.workloads.data.sharing import sharing_warnings
-from node.workloads.data.split import Split, split, validation_marks
+from node.workloads.data.split import (
+    Split,
+    split,
+    usable_split_seed,
+    usable_validation_marks,
+    validation_marks,
+)
 from node.workloads.data.unlike_sets import unlike_columns, unlike_samples
 from node.workloads.encoders.pretrained import require_images
 from node.workloads.encoders.reader import encode_images, encoder_use
@@ -96,7 +102,7 @@ class DeviceData:
         if not self.summary.is_local:
             mine = mine[parts[max(self.device, training.start)]]
         weighted = experiment.training.device_weights == "samples" and experiment.aggregation.kind != "none"
-        is_held_out = self._held_out_for_validation(mine)
+        is_held_out = self._held_out_for_validation(mine, parts)
         scaling = schema.label_scaling if experiment.scales_labels else ()
         validation_groups = test_groups = None
         if experiment.has_verdict:
@@ -132,8 +138,11 @@ class DeviceData:
         training = learners(self.experiment)
         return np.union1d(mine, self.rows.test[max(self.device - training.start, 0) :: len(training)])
 
-    def _held_out_for_validation(self, mine: Indices) -> Array:
-        """Mark the validation samples among the rows of this device; raises BadInput if none would train."""
+    def _held_out_for_validation(self, mine: Indices, parts: Sequence[Indices] = ()) -> Array:
+        """Mark the validation samples among the rows of this device; raises BadInput if none would train.
+
+        parts: as `parts` returns them, so that no other device is left without training rows either.
+        """
         experiment = self.experiment
         if not experiment.validation.is_on or self.device not in learners(experiment):
             return np.zeros(len(mine), np.bool_)
@@ -142,9 +151,11 @@ class DeviceData:
         if by == "samples" or experiment.data.partition == "groups":
             return mark(mine)
         # Other devices may have rows of the same groups, or of the same times.
-        marks = np.isin(mine, self.rows.train[mark(self.rows.train)])
-        if marks.all() and (by == "time" or experiment.data.min_groups > 1):
-            return mark(mine)
+        if by == "time" or experiment.data.min_groups > 1:
+            marks = np.isin(mine, self.rows.train[mark(self.rows.train)])
+            return mark(mine) if marks.all() else marks
+        held_out = usable_validation_marks(self.found, self.rows.train, parts, experiment)
+        marks = np.isin(mine, self.rows.train[held_out])
         if marks.all():
             raise BadInput(
                 f"validation.fraction = {experiment.validation.fraction:g}: holds out all groups of device "
@@ -261,6 +272,7 @@ def open_data(
         experiment.privacy.is_on,
         experiment.model if experiment.data.is_users and not is_custom(experiment.task.kind) else None,
         reads_only_test_file(experiment, device),
+        _num_learners(experiment),
     )
     with _opening:
         found, rows, summary = _open_as_possible(request, experiment)
@@ -341,6 +353,15 @@ class _Request(NamedTuple):
     """The model, if a built-in task passes a user's samples to it."""
     is_test_only: bool
     """Whether the test file stands in for a missing training file."""
+    num_learners: int
+    """The devices that train on these data; 0 if an unusable split is not to be drawn again."""
+
+
+def _num_learners(experiment: Experiment) -> int:
+    """Return `_Request.num_learners`. At a site, the split of a recipe gives way instead of being redrawn."""
+    if not is_local(experiment):
+        return len(learners(experiment))
+    return 0 if any(plain_splits(experiment)) else 1
 
 
 def _open_as_possible(request: _Request, experiment: Experiment) -> tuple[Found, Split, DataSummary]:
@@ -378,15 +399,27 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     max_samples = data.max_samples if site is None else -(-data.max_samples // num_devices)
     file = of_device(data.file, site or 0)
     whose = "" if site is None else f"device {site}" + f" ({file})" * bool(file)
-    rows = split(
-        found,
-        data,
-        seed=request.seed,
-        max_samples=max_samples,
-        site=whose,
-        num_devices=num_devices,
-        has_classes=wanted == "classes",
-    )
+
+    def draw(seed: int) -> Split:
+        return split(
+            found,
+            data,
+            seed=seed,
+            max_samples=max_samples,
+            site=whose,
+            num_devices=num_devices,
+            has_classes=wanted == "classes",
+        )
+
+    rows = draw(request.seed)
+    redrawn: list[str] = []
+    seed = usable_split_seed(found, rows, draw, data, seed=request.seed, num_learners=request.num_learners)
+    if seed != request.seed:
+        rows = draw(seed)
+        redrawn.append(
+            f"{whose or file or 'data'}: the test set of seed {request.seed} leaves a device fewer than "
+            f"data.min_samples_per_device = {data.min_samples_per_device}, so it is drawn again"
+        )
     if site is not None and not request.is_test_only and len(rows.train) < data.min_samples_per_device:
         raise BadInput(
             f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "
@@ -442,6 +475,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
             *found.warnings,
             *(line for scan in scans for line in scan.warnings),
             *(() if request.is_test_only else rows.warnings or sharing_warnings(found, rows, data, wanted)),
+            *redrawn,
             *unlike,
             *withheld,
             *unscaled,

@@ -1,6 +1,7 @@
 """The split of a data set into rows for training, validation and testing."""
 # See docs/decisions/0250-test-rows-stand-for-future-rows.md
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
@@ -11,8 +12,10 @@ from protocol.data.spelling import shown, value_key
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data
-from protocol.partition import Indices
+from protocol.host.notes import warn
+from protocol.partition import Indices, may_suffice
 from protocol.random_streams import Purpose, stream
+from protocol.redraws import usable_seed
 
 Unit: TypeAlias = Literal["samples", "groups", "time"]
 MIN_CLASS_ROWS = 10
@@ -82,6 +85,24 @@ def split(
     if of_test is not None and not warnings and test_by != "time":
         warnings = _leak(found.groups[train[chosen]], of_test[test], data, has_test=has_test)
     return Split(train[chosen], test, train, numbers[chosen], warnings, validate_by)
+
+
+def usable_split_seed(
+    found: Found, first: Split, draw: Callable[[int], Split], data: Data, *, seed: int, num_learners: int
+) -> int:
+    """Return `seed`, or another one if the split that it has drawn leaves a device too few training samples.
+
+    draw: returns the split of a seed. num_learners: the devices that share the training samples; with
+    0, the seed stays.
+    """
+
+    def suffices(groups: Array | None) -> bool:
+        # Without groups, every seed gives the same number of rows.
+        return groups is None or may_suffice(groups, num_learners, data)
+
+    if not num_learners or suffices(first.groups) or not suffices(found.groups):
+        return seed
+    return usable_seed(seed, lambda one: suffices(draw(one).groups))
 
 
 def _units(found: Found, data: Data, site: str, num_devices: int) -> tuple[Unit, Unit, tuple[str, ...]]:
@@ -186,6 +207,28 @@ def validation_marks(
     draws = stream(experiment.seed, Purpose.VALIDATION).random(int(rows.max(initial=0)) + 1)
     first_rows = rows[np.unique(units, return_index=True)[1]]
     return np.isin(units, draws[first_rows].argsort()[:num_marked])
+
+
+def usable_validation_marks(
+    found: Found, rows: Indices, parts: Sequence[Indices], experiment: Experiment
+) -> Array:
+    """Mark whole groups for validation, and draw them again if they hold all rows of a device.
+
+    parts: the indices among `rows` of each device.
+    """
+
+    def draw(seed: int) -> Array:
+        return validation_marks(found, rows, experiment.model_copy(update={"seed": seed}))
+
+    def leaves_rows(marks: Array) -> bool:
+        return not any(marks[part].all() for part in parts if len(part))
+
+    seed = experiment.seed
+    first = draw(seed)
+    if leaves_rows(first) or (other := usable_seed(seed, lambda one: leaves_rows(draw(one)))) == seed:
+        return first
+    warn(f"validation.fraction: seed {seed} holds out all groups of a device, so the groups are drawn again")
+    return draw(other)
 
 
 def _whole_groups(groups: Array, data: Data) -> Indices:

@@ -10,7 +10,7 @@ import pytest
 
 from coordinator.network import graphs as topology
 from coordinator.network.connectivity import connecting_radius_m
-from coordinator.network.graphs import build
+from coordinator.network.graphs import build, repair_of
 from protocol.errors import BadInput
 from protocol.experiment.sections.graph import Graph
 
@@ -53,6 +53,14 @@ def fault(graph, num_devices, seed=1):
     assert message.isprintable()
     assert message
     return message
+
+
+def is_drawn_connected(graph, num_devices, seed):
+    """Return whether the graph of a seed is connected without a repair."""
+    try:
+        return not repair_of(build(graph, num_devices, seed=seed))
+    except BadInput:
+        return False
 
 
 @pytest.mark.parametrize(("graph", "n"), CASES)
@@ -216,8 +224,8 @@ def test_suggested_radius_is_minimal(n, area_m, seed):
     message = fault(Graph(kind="geometric", area_m=area_m, radius_m=area_m * 1e-6), n, seed)
     named_m = float(re.search(r"raise graph\.radius_m to (\S+) m or more", message)[1])
     assert named_m == connecting_radius_m(build(Graph(kind="ring", area_m=area_m), n, seed=seed))
-    assert nx.is_connected(build(Graph(kind="geometric", area_m=area_m, radius_m=named_m), n, seed=seed))
-    fault(Graph(kind="geometric", area_m=area_m, radius_m=named_m * 0.998), n, seed)
+    assert is_drawn_connected(Graph(kind="geometric", area_m=area_m, radius_m=named_m), n, seed)
+    assert not is_drawn_connected(Graph(kind="geometric", area_m=area_m, radius_m=named_m * 0.998), n, seed)
 
 
 def test_disconnected_graph_names_devices(tmp_path):
@@ -241,21 +249,15 @@ def test_message_for_many_isolated_devices(tmp_path):
 def test_suggested_probability():
     message = fault(Graph(kind="erdos_renyi", probability=0.01), 30)
     named = float(re.search(r"now 0\.01; from (\S+) on", message)[1])
-    connected = 0
-    for seed in range(200):
-        try:
-            build(Graph(kind="erdos_renyi", probability=named), 30, seed=seed)
-        except BadInput:
-            continue
-        connected += 1
+    graph = Graph(kind="erdos_renyi", probability=named)
+    connected = sum(is_drawn_connected(graph, 30, seed) for seed in range(200))
     assert 180 <= connected < 200  # sufficient, but not excessive
 
 
-def test_message_for_disconnected_watts_strogatz():
+def test_message_for_disconnected_watts_strogatz(monkeypatch):
+    monkeypatch.setattr(topology, "are_rare", lambda is_usable: True)  # they are only in far larger graphs
     message = fault(Graph(kind="watts_strogatz", degree=2, probability=0.5), 200, seed=1)
-    assert message.endswith(
-        "raise graph.degree (now 2), lower graph.probability (now 0.5) or try another seed"
-    )
+    assert message.endswith("raise graph.degree (now 2) or lower graph.probability (now 0.5)")
 
 
 def write(folder, text):

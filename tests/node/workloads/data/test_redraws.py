@@ -1,0 +1,114 @@
+"""Splits and partitions that an unlucky seed would make impossible."""
+
+import numpy as np
+import pytest
+
+from node.workloads.data.datasets import forget_data, open_all
+from protocol.errors import BadInput
+from protocol.experiment.files.toml_file import load
+from protocol.experiment.sections.learning import Data
+from protocol.host.notes import take_warnings
+from protocol.partition import partition
+from protocol.random_streams import Purpose, stream
+
+SEEDS = range(12)
+LAB = """
+import numpy as np
+
+def uneven(labels, num_devices, seed):
+    owner = np.random.RandomState(seed).randint(num_devices, size=len(labels))
+    return [np.flatnonzero(owner == device) for device in range(num_devices)]
+"""
+
+
+@pytest.fixture(autouse=True)
+def no_earlier_warnings():
+    while take_warnings():
+        pass
+
+
+@pytest.fixture
+def grouped(tmp_path):
+    """Return a function that writes rows in groups of some sizes, and loads an experiment on them."""
+
+    def experiment(sizes, *settings, file="rows.npz"):
+        groups = np.repeat(np.arange(len(sizes)), sizes)
+        x = np.random.default_rng(0).normal(size=(len(groups), 3))
+        np.savez(tmp_path / file.format(device=0), x=x, y=np.arange(len(groups)) % 2, person=groups)
+        toml = tmp_path / "experiment.toml"
+        toml.write_text(f'[data]\nkind = "table"\nfile = "{file}"\ngroup = "person"\n')
+        forget_data()
+        return load(toml, settings)
+
+    return experiment
+
+
+def shares(experiment, seed):
+    """Return the data of device 0, their schema, and the warnings of opening them and taking its share."""
+    [first, *_], schema = open_all(experiment.model_copy(update={"seed": seed}), "classes")
+    first.share(schema)
+    warnings = (*schema.warnings, *take_warnings())
+    return first, schema, [line for line in warnings if "drawn again" in line]
+
+
+def test_groups_are_dealt_again():
+    # Only some orders give each device a small group and a large one.
+    groups = np.repeat(np.arange(4), [5, 5, 20, 20])
+    data = Data(partition="groups", min_samples_per_device=25)
+    redrawn = []
+    for seed in SEEDS:
+        parts = partition(np.zeros(50, np.int64), 2, data, seed=seed, groups=groups)
+        assert list(map(len, parts)) == [25, 25]
+        assert sorted(np.concatenate(parts)) == list(range(50))
+        redrawn.append(len(take_warnings()))
+    assert set(redrawn) == {0, 1}
+
+
+def test_custom_partition_is_called_with_another_seed(tmp_path):
+    (tmp_path / "lab.py").write_text(LAB)
+    data = Data(partition=f"{tmp_path}/lab.py:uneven")
+    redrawn = set()
+    for seed in SEEDS:
+        parts = partition(np.zeros(40, np.int64), 4, data, seed=seed)
+        owner = np.random.RandomState(seed).randint(4, size=40)
+        is_usable = np.bincount(owner).min() >= 8
+        assert min(map(len, parts)) >= 8
+        assert np.array_equal(parts[0], np.flatnonzero(owner == 0)) == is_usable
+        assert len(take_warnings()) == (not is_usable)
+        redrawn.add(not is_usable)
+    assert redrawn == {False, True}
+    with pytest.raises(BadInput, match=r"below data\.min_samples_per_device = 8"):
+        partition(np.zeros(64, np.int64), 8, data, seed=1)
+
+
+def test_test_set_is_drawn_again_only_if_a_group_gets_too_small(grouped):
+    experiment = grouped([10, 45, 45], "devices=3", "data.partition=groups")
+    redrawn = set()
+    for seed in SEEDS:
+        opened, schema, lines = shares(experiment, seed)
+        drawn = np.sort(stream(seed, Purpose.TEST_SPLIT).permutation(100)[:20])
+        is_usable = np.count_nonzero(drawn < 10) <= 2
+        assert min(map(len, opened.parts(schema))) >= 8
+        assert np.array_equal(opened.rows.test, drawn) == is_usable
+        assert len(lines) == (not is_usable)
+        redrawn.add(not is_usable)
+    assert redrawn == {False, True}
+
+
+def test_test_groups_of_a_site_are_drawn_again(grouped):
+    experiment = grouped([3, 3, 30], "devices=1", "data.test_by=groups", file="site-{device}.npz")
+    results = [shares(experiment, seed) for seed in SEEDS]
+    assert {len(opened.rows.train) for opened, _, _ in results} == {33}
+    assert {len(lines) for _, _, lines in results} == {0, 1}
+
+
+def test_group_that_is_always_too_small_is_refused(grouped):
+    with pytest.raises(BadInput, match="by groups, a device has only"):
+        shares(grouped([7, 45, 45], "devices=3", "data.partition=groups"), 1)
+
+
+def test_validation_groups_are_drawn_again(grouped):
+    # Some devices have only rows of the large group.
+    settings = ("devices=10", "data.min_samples_per_device=1", "validation.fraction=0.3")
+    experiment = grouped([60, 3, 3], *settings)
+    assert {len(shares(experiment, seed)[2]) for seed in SEEDS} == {0, 1}
