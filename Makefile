@@ -2,7 +2,7 @@
 # make test       the tests of test-quick, and one real run of each use in the README
 # make test-quick  the tests that are not recorded as slow, and all in files that differ from SINCE=HEAD
 # make test-slow  the tests that make test omits, except those of test-long and test-release
-# make test-durations  the tests of test and test-slow, and records the slow ones; FILES=tests/node for only those
+# make test-durations  the tests of test and test-rest, and records the slow ones; FILES=tests/node for only those
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
 # make test-rest  test-slow and test-long in one call, which collects and imports only once
 # make test-release  all that CI leaves out, with real Slurm and Ray: two hours; PARTS=engines for only that part
@@ -73,7 +73,7 @@ test-slow: $(VENV)/dev.installed
 
 test-durations: $(VENV)/dev.installed
 	rm -f $(VENV)/durations.jsonl
-	$(TEST) --numprocesses $(TEST_WORKERS) --measure=$(VENV)/durations.jsonl $(FILES); \
+	$(TEST) -m "not release" --numprocesses $(TEST_WORKERS) --measure=$(VENV)/durations.jsonl $(FILES); \
 	    code=$$?; $(BIN)/python -m tests.tools.durations $(VENV)/durations.jsonl && exit $$code
 
 test-long: $(VENV)/dev.installed

@@ -11,8 +11,15 @@ import pytest
 
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
-from tests.tools.durations import RECORD, read_record, recorded_name, update_record
-from tests.tools.quick import changed_files
+from tests.tools.durations import (
+    RECORD,
+    read_record,
+    recorded_name,
+    update_record,
+    wall_s_in_ci,
+    wall_s_of_smoke,
+)
+from tests.tools.quick import VARIABLE, changed_files
 
 FILE = "tests/test_a.py"
 TESTS = """
@@ -54,12 +61,16 @@ def root(tmp_path):
     (tmp_path / ".venv").mkdir()
     (tmp_path / "tests").mkdir()
     (tmp_path / FILE).write_text(TESTS)
-    update_record(tmp_path, [measurement(name) for name in SLOW])
+    update_record(tmp_path, [measurement(name) for name in SLOW], markers(SLOW))
     return tmp_path
 
 
 def measurement(name, is_slow=True):
     return {"name": f"{FILE}::test_{name}", "cpu_s": 9, "wall_s": 9, "is_slow": is_slow}
+
+
+def markers(names):
+    return {f"{FILE}::test_{name}": "smoke" if name == "smoke" else "-" for name in names}
 
 
 def recorded(root):
@@ -113,16 +124,44 @@ def test_unknown_tests_and_changed_files_are_quick(root):
 def test_times_of_workers_are_recorded(root):
     (root / RECORD).unlink()
     make(root, "test-durations", "TEST_WORKERS=1")
-    assert recorded(root) == ["computes[0.2]", "forks", "smoke"]
-    cpu_s, wall_s, _ = read_record(root)[f"{FILE}::test_computes[0.2]"].split()
-    assert 0.2 <= float(cpu_s) < 1
-    assert float(wall_s) >= 0.2
+    assert recorded(root) == SLOW
+    cpu_s, wall_s, _ = read_record(root)[f"{FILE}::test_computes[0.2]"]
+    assert 0.2 <= cpu_s < 1
+    assert wall_s >= 0.2
 
 
 def test_record_loses_only_fast_and_deleted_tests(root):
-    (root / FILE).write_text(TESTS.replace("test_forks", "test_forks_twice"))
-    update_record(root, [measurement("smoke", is_slow=False), measurement("computes[a  b]")])
+    existing = markers(["computes[0.2]", "computes[a  b]", "forks_twice", "long", "smoke"])
+    update_record(root, [measurement("smoke", is_slow=False), measurement("computes[a  b]")], existing)
     assert recorded(root) == ["computes[0.2]", "computes[a  b]", "long"]
+
+
+@pytest.mark.processes
+def test_record_follows_markers_and_parameters(root):
+    (root / FILE).write_text(TESTS.replace("0.2]", "0.3]").replace("long\ndef", "release\ndef"))
+    output = run(root, sys.executable, "-m", "tests.tools.durations")
+    assert recorded(root) == ["forks", "long", "smoke"]
+    assert [entry.marker for entry in read_record(root).values()] == ["-", "release", "smoke"]
+    assert "The tests of CI take 18 s, and smoke tests 9 s." in output
+
+
+@pytest.mark.processes
+def test_ci_fails_slow_tests_that_would_escape_the_cap(root):
+    wrong = markers(SLOW) | {f"{FILE}::test_smoke": "release"}
+    update_record(root, [measurement("forks", is_slow=False)], wrong)
+    assert make(root, "test") == ["computes[0]", "forks", "smoke"]
+    with pytest.raises(subprocess.CalledProcessError) as failed:
+        make(root, "test", f"{VARIABLE}=required")
+    assert "1 passed, 4 deselected, 2 errors" in failed.value.output
+    assert f"lacks this slow test; run make test-durations FILES={FILE}" in failed.value.output
+    assert "has another marker for this test" in failed.value.output
+
+
+def test_recorded_seconds_stay_within_their_caps():
+    """Make room by thinning tests, or by marking them `release`. The caps stay, since CI has 90 minutes."""
+    record = read_record(ROOT)
+    assert 0 < wall_s_in_ci(record) <= 11_000
+    assert 0 < wall_s_of_smoke(record) <= 100
 
 
 def test_long_parameters_get_short_and_distinct_names():

@@ -2,7 +2,7 @@
 
 `pytest --measure FILE` appends the times of all tests to a file, and `python -m tests.tools.durations FILE`
 copies them into the record. These are two steps because the record divides the tests between two stages of
-CI, so it must not change while CI runs.
+CI, so it must not change while CI runs. A test caps the recorded seconds.
 """
 
 import argparse
@@ -10,20 +10,24 @@ import hashlib
 import json
 import os
 import re
+import sys
 import time
 from collections.abc import Generator
-from functools import cache
+from contextlib import redirect_stdout
+from io import StringIO
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 import pytest
 
 RECORD = "tests/slow.txt"
-HEADER = "# The slow tests: CPU seconds, wall-clock seconds and name. See docs/developers/testing.md."
+HEADER = "# The slow tests: CPU seconds, wall-clock seconds, marker and name. See docs/developers/testing.md."
 SLOW_CPU_S = 0.06
 SLOW_WALL_S = 2.0
-# These tests compute in processes that are not children of pytest, so most of their CPU time is unknown.
-SLOW_MARKERS = {"processes", "docker", "engines", "gpu"}
+# Except for long ones, these tests compute in processes that are not children of pytest, so most of their CPU
+# time is unknown.
+SLOW_MARKERS = {"processes", "docker", "engines", "gpu", "long"}
 SLOW_FIXTURES = {"commands", "browser"}
 
 
@@ -61,7 +65,7 @@ class Timer:
                 "name": recorded_name(item.nodeid),
                 "cpu_s": cpu_s,
                 "wall_s": wall_s,
-                "is_slow": cpu_s >= SLOW_CPU_S or wall_s >= SLOW_WALL_S or uses_other_processes(item),
+                "is_slow": cpu_s >= SLOW_CPU_S or wall_s >= SLOW_WALL_S or must_be_recorded(item),
             }
         return report
 
@@ -82,7 +86,8 @@ class Writer:
         terminalreporter.write_line(f"The host used {host_cpu_s() - self.began_cpu_s:.0f} s of CPU time.")
 
 
-def uses_other_processes(item: pytest.Function) -> bool:
+def must_be_recorded(item: pytest.Function) -> bool:
+    """Return whether a test is known to be slow without a measurement."""
     markers = {marker.name for marker in item.iter_markers()}
     return bool(SLOW_MARKERS & markers or SLOW_FIXTURES.intersection(item.fixturenames))
 
@@ -110,44 +115,82 @@ def file_of(name: str) -> str:
     return name.partition("::")[0]
 
 
-def read_record(root: Path) -> dict[str, str]:
-    """Return the lines of the record by the names of their tests."""
+class Entry(NamedTuple):
+    """The line of a test in the record."""
+
+    cpu_s: float
+    wall_s: float
+    marker: str
+    """`release` or `smoke` if the test has that marker, or else `-`."""
+
+
+def marker_of(item: pytest.Item) -> str:
+    return next((name for name in ("release", "smoke") if item.get_closest_marker(name)), "-")
+
+
+def read_record(root: Path) -> dict[str, Entry]:
+    """Return the entries of the record by the names of their tests."""
     if not (root / RECORD).exists():
         return {}
-    lines = (root / RECORD).read_text().splitlines()[1:]
-    return {line.split(maxsplit=2)[-1]: line for line in lines if line}
+    rows = (line.split(maxsplit=3) for line in (root / RECORD).read_text().splitlines()[1:] if line)
+    return {name: Entry(float(cpu_s), float(wall_s), marker) for cpu_s, wall_s, marker, name in rows}
 
 
-def update_record(root: Path, measurements: list[dict]) -> None:
-    """Enter measurements into the record. Other tests keep their lines, unless their function is gone."""
-    record = read_record(root)
+def update_record(root: Path, measurements: list[dict], markers: dict[str, str]) -> None:
+    """Enter measurements into the record. Other tests keep their times, unless they no longer exist.
+
+    markers: `marker_of` each test that exists, by its name.
+    """
+    times = {name: (entry.cpu_s, entry.wall_s) for name, entry in read_record(root).items()}
     for measurement in measurements:
         if measurement["is_slow"]:
-            record[measurement["name"]] = "{cpu_s:.2f} {wall_s:.1f} {name}".format_map(measurement)
+            times[measurement["name"]] = measurement["cpu_s"], measurement["wall_s"]
         else:
-            record.pop(measurement["name"], None)
+            times.pop(measurement["name"], None)
+    lines = [
+        f"{cpu_s:.2f} {wall_s:.1f} {markers[name]} {name}"
+        for name, (cpu_s, wall_s) in sorted(times.items())
+        if name in markers
+    ]
+    (root / RECORD).write_text("\n".join([HEADER, *lines]) + "\n")
 
-    @cache
-    def functions_in(file: Path) -> list[str]:
-        return re.findall(r"\btest\w+", file.read_text()) if file.exists() else []
 
-    lines = [HEADER]
-    for name, line in sorted(record.items()):
-        function = name.partition("[")[0].rpartition("::")[2]
-        if function in functions_in(root / file_of(name)):
-            lines.append(line)
-    (root / RECORD).write_text("\n".join(lines) + "\n")
+def wall_s_in_ci(record: dict[str, Entry]) -> float:
+    return sum(entry.wall_s for entry in record.values() if entry.marker != "release")
+
+
+def wall_s_of_smoke(record: dict[str, Entry]) -> float:
+    return sum(entry.wall_s for entry in record.values() if entry.marker == "smoke")
+
+
+class Collector:
+    """A pytest plugin that notes the marker of every test."""
+
+    def __init__(self) -> None:
+        self.markers: dict[str, str] = {}
+
+    def pytest_itemcollected(self, item: pytest.Item) -> None:
+        self.markers[recorded_name(item.nodeid)] = marker_of(item)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=f"Copy the times of tests into {RECORD}.")
-    parser.add_argument("file", type=Path, help="the file that TEST_DURATIONS named")
+    parser = argparse.ArgumentParser(description=f"Update the times and markers of tests in {RECORD}.")
+    parser.add_argument("file", type=Path, nargs="?", help="the file that TEST_DURATIONS named")
     file = parser.parse_args().file
     try:
-        measurements = [json.loads(line) for line in file.read_text().splitlines()]
+        measurements = [json.loads(line) for line in file.read_text().splitlines()] if file else []
     except (OSError, ValueError) as error:
         parser.exit(2, f"{file}: expected the file that TEST_DURATIONS named: {error}\n")
-    update_record(Path.cwd(), measurements)
+    collector = Collector()
+    with redirect_stdout(StringIO()) as output:
+        code = pytest.main(["--collect-only", "-qq"], plugins=[collector])
+    if code:
+        parser.exit(1, f"{output.getvalue()}{RECORD} is unchanged, since the tests cannot be collected\n")
+    update_record(Path.cwd(), measurements, collector.markers)
+    record = read_record(Path.cwd())
+    in_ci_s = wall_s_in_ci(record)
+    smoke_s = wall_s_of_smoke(record)
+    sys.stdout.write(f"The tests of CI take {in_ci_s:,.0f} s, and smoke tests {smoke_s:.0f} s.\n")
 
 
 if __name__ == "__main__":

@@ -6,17 +6,30 @@ These targets omit the tests with the marker `release`. Each other test belongs 
 - `quick`, if the record does not list it as slow, or if its file has changed. So a new test is always quick.
 - `smoke`, if it has that marker.
 - `slow` otherwise.
+
+In CI, a test fails if it would escape the cap on the recorded seconds.
 """
 
+import os
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.tools.durations import RECORD, file_of, read_record, recorded_name
+from tests.tools.durations import (
+    RECORD,
+    Entry,
+    file_of,
+    marker_of,
+    must_be_recorded,
+    read_record,
+    recorded_name,
+)
 
 PARTS = ("long", "quick", "smoke", "slow")
+VARIABLE = "HEARSAY_TEST_RECORD"
+"""If it is set, slow tests must be in the record, with their markers."""
 COPY_WALL_S = 60
 """Copying the project gives its files modification times that differ by less than this."""
 
@@ -33,6 +46,25 @@ def pytest_configure(config: pytest.Config) -> None:
         changed = changed_files(config.rootpath, config.option.since)
         slow = {name for name in read_record(config.rootpath) if file_of(name) not in changed}
         config.pluginmanager.register(Selector(slow))
+        if os.environ.get(VARIABLE):
+            config.pluginmanager.register(RecordCheck(read_record(config.rootpath)))
+
+
+class RecordCheck:
+    """Fails a test that the record lacks although it is slow, or that it lists with another marker."""
+
+    def __init__(self, record: dict[str, Entry]) -> None:
+        self.record = record
+
+    def pytest_runtest_setup(self, item: pytest.Function) -> None:
+        entry = self.record.get(recorded_name(item.nodeid))
+        if entry is None and must_be_recorded(item):
+            fault = f"lacks this slow test; run make test-durations FILES={file_of(item.nodeid)}"
+        elif entry is not None and entry.marker != marker_of(item):
+            fault = "has another marker for this test; run python -m tests.tools.durations"
+        else:
+            return
+        pytest.fail(f"{RECORD} {fault}, and commit the record", pytrace=False)
 
 
 class Selector:
