@@ -149,7 +149,7 @@ def test_every_candidate_spends_the_energy(arm):
         assert hearsay.plan(comparison.file, settings).run.joules > equal_energy.JOULES
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.processes
 def test_accumulated_error_equals_its_closed_form(tmp_path):
     """Mode mu of W and curvature a keep a share (mu (1 - eta a))^2 of their error, and gain the noise."""

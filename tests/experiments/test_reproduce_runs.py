@@ -63,6 +63,9 @@ papers.PAPERS = {
     "p1": replace(papers.PAPERS["p1"], quick=p1), "p2": replace(papers.PAPERS["p2"], quick=p2)
 }
 """
+ONE_COMPARISON = """\
+papers.PAPERS["p1"] = replace(papers.PAPERS["p1"], quick=lambda: p1()[-1:])
+"""
 
 
 @pytest.fixture
@@ -92,6 +95,16 @@ def verdicts(markdown):
 
 
 @pytest.mark.smoke
+def test_page_of_one_comparison(commands, tmp_path):
+    page = commands.start("reproduce", "p1", "--quick", "--out", tmp_path, before=TINY + ONE_COMPARISON)
+    code, _, stderr = finish(page)
+    assert code == 0, stderr
+    assert len(list(tmp_path.glob("points/*/summary.json"))) == 2
+    markdown = (tmp_path / "page.md").read_text()
+    assert re.search(r"^\| tree \|.*\d.*\n\| ring \|.*\d", markdown, re.MULTILINE)
+    assert (tmp_path / "index.html").read_text().count("data:image/png") == 1
+
+
 def test_page_of_the_first_paper(tiny, tmp_path):
     code, stdout, stderr = finish(tiny("p1", "--quick", "--out", tmp_path / "page"))
     assert "Traceback" not in stderr

@@ -6,7 +6,7 @@ import re
 import shutil
 import signal
 from collections import Counter
-from itertools import product
+from itertools import groupby, product
 
 import numpy as np
 import pytest
@@ -14,11 +14,13 @@ from scipy.spatial.distance import pdist
 
 from coordinator.results.log.events import MeanEvaluated
 from hearsay.dashboard.html_file import write_html
+from protocol.stored.version import FORMAT
 from tests.support import ROOT
 from tests.support.browser import open_page, plotted, shown
 from tests.support.logs import SITES, STARTED, between_hosts, in_turns, log_of
 from tests.support.pages import rounds_of, write_run, write_sweep
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
+from tests.support.sampling import sampled
 from tests.support.waiting import TIMED, waiting_log
 
 pytestmark = pytest.mark.processes
@@ -449,13 +451,17 @@ def test_sweep_shows_every_condition(browser, serve, tmp_path):
 
 
 @pytest.mark.long
-def test_folders_of_earlier_releases(browser, serve):
+@pytest.mark.parametrize("folders", sampled(["one per format", "all"], in_ci=["one per format"]))
+def test_folders_of_earlier_releases(browser, serve, folders):
     stored = ROOT / "tests/releases/stored"
     with open_page(browser, serve(stored)[0]) as page:
         shown(page, "#run", "format1/run")
         runs = page.locator("#run option").filter(has_not_text="sweep: ")
         ids = runs.evaluate_all("options => options.map(one => one.value)")
         assert {"format1/run", "format1/tree", "format2/interrupted", "format2/frozen/run"} < set(ids)
+        if folders == "one per format":
+            ids = [min(of_format) for _, of_format in groupby(sorted(ids), lambda id_: id_.split("/")[0])]
+            assert len(ids) == FORMAT - 1
         for id_ in ids:
             folder = next(stored.glob(f"{id_}.*.partial"), stored / id_)  # an unfinished point of a sweep
             summary = json.loads((folder / "summary.json").read_text())
@@ -463,7 +469,8 @@ def test_folders_of_earlier_releases(browser, serve):
             page.locator(f"#totals [title='wall_s = {summary['wall_s']}']").wait_for()
             assert shown(page, "#status") == summary["how"]
             assert page.locator("#map [data-device]").count() == summary["devices"]
-            if id_ == "format7/sites/run":  # private sites report neither losses nor scores
+            # Private sites report neither losses nor scores, and the script had not yet logged its score.
+            if id_ in ("format7/sites/run", "format8/script/interrupted"):
                 continue
             name = summary.get("score", {"name": "accuracy"})["name"]  # format 1 has only accuracies
             score = value(shown(page, "#learning .verdict", name).split()[-1])

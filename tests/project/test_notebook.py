@@ -50,7 +50,7 @@ def test_conclusion_agrees_with_the_outputs():
     assert abs(rounds - quantised_rounds) < 1
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.processes
 def test_plan_and_first_run_give_the_saved_numbers(tmp_path):
     """The tolerance allows for the rounding of another processor, which changes a few predictions."""

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shlex
-import sys
 from pathlib import Path
 
 import pytest
@@ -16,9 +15,9 @@ pytestmark = [pytest.mark.processes, pytest.mark.smoke]
 
 
 @pytest.fixture
-def follow(commands, tmp_path, monkeypatch):
+def follow(commands, forked_python, tmp_path, monkeypatch):
     """Return a function that runs the two commands below a heading, and returns the summary of the run."""
-    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setenv("PATH", str(Path(forked_python).parent), prepend=os.pathsep)
 
     def finish(*arguments):
         process = commands.start(*arguments, cwd=tmp_path)

@@ -11,6 +11,7 @@ from protocol.errors import BadInput
 from protocol.experiment.checks.traits import Part, Trait, is_possible
 from protocol.experiment.files.resolve import Origins, resolve
 from tests.support.rehearsal import rehearse
+from tests.support.sampling import sampled
 
 AXES = [
     {
@@ -119,7 +120,11 @@ def moves(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=[pytest.mark.long] * (seed > 2)) for seed in range(40)]
+    "seed",
+    [
+        pytest.param(seed, marks=[pytest.mark.long] * (seed > 2) + [pytest.mark.release] * (seed >= 10))
+        for seed in range(40)
+    ],
 )
 def test_random_combination_resumes_bit_for_bit_and_keeps_the_mean(moves, seed):
     names = draw(seed)
@@ -145,7 +150,7 @@ def accuracy(experiment):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", EXCHANGES)
+@pytest.mark.parametrize("name", sampled(EXCHANGES, in_ci=list(EXCHANGES)[::3]))
 def test_accepted_pairs_learn_from_other_devices(name):
     """Each device has little more than one of four classes, so it cannot learn the task alone."""
     alone, found = accuracy(combine([], rounds=16, **{"aggregation.kind": "none"})), {}

@@ -365,7 +365,7 @@ def test_gossip_stops_where_algebra_says(simulated):
         ("rounds=100", "training.local_steps=5", "codec.parameters=turns", "codec.turns=2"),
         pytest.param(
             ("rounds=350", "radio.kind=digital", "radio.tx_power_dbm=-5", "codec.packet_bytes=16"),
-            marks=pytest.mark.long,
+            marks=pytest.mark.release,
         ),
     ],
 )

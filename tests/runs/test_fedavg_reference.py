@@ -14,7 +14,7 @@ from tests.support import ROOT
 REFERENCE = ROOT.parent / "shared/references/fedavg"
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.optional,
     pytest.mark.processes,
     pytest.mark.skipif(not REFERENCE.is_dir(), reason=f"the records of the run are not in {REFERENCE}"),

@@ -72,7 +72,7 @@ FROM_DEVICE = [
 ]
 
 
-@pytest.mark.parametrize("num_inputs", [FEW, long(MILLIONS // 5)])
+@pytest.mark.parametrize("num_inputs", [FEW, long(MILLIONS // 5, marks=[pytest.mark.release])])
 def test_control_messages(num_inputs):
     rng, packed = generator(1), [pack(message) for message in FROM_DEVICE]
     inputs = (changed(rng.choice(packed), rng) for _ in range(num_inputs))
@@ -138,7 +138,7 @@ FILES = {
 }
 
 
-@pytest.mark.parametrize("num_inputs", [500, long(10_000)])
+@pytest.mark.parametrize("num_inputs", [500, long(10_000, marks=[pytest.mark.release])])
 @pytest.mark.parametrize("kind", FILES)
 def test_files(tmp_path, kind, num_inputs):
     (read, valid), rng, file = FILES[kind], generator(3), tmp_path / EVENTS

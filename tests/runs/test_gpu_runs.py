@@ -22,6 +22,7 @@ from tests.support.gpu import NVIDIA_SMI, TRAINS
 from tests.support.gpu_cases import CASES, ROUNDS, TEACHER, VECTORS, write_files, write_models
 from tests.support.preloaded import HEARSAY, TRANSFORMERS, WARM_UP, preloading
 from tests.support.runs import Run, Shell, end_session, events, parameters
+from tests.support.sampling import sampled
 
 ON_STAND_IN = """\
 import dataclasses, pytest
@@ -186,9 +187,12 @@ def test_custom_components_on_gpus_match_cpu(host, gpu_shell):
     compare_with_cpu(host, gpu_shell, CASES["custom components"])
 
 
+OTHER_CASES = [name for name in CASES if name != "custom components"]
+
+
 @pytest.mark.long
 @pytest.mark.processes
-@pytest.mark.parametrize("name", [name for name in CASES if name != "custom components"])
+@pytest.mark.parametrize("name", sampled(OTHER_CASES, in_ci=OTHER_CASES[::3]))
 def test_run_on_gpus_matches_cpu(stocked_shell, name):
     compare_with_cpu(*stocked_shell, CASES[name])
 

@@ -26,6 +26,7 @@ from tests.support import ROOT, gpu
 from tests.support.jobs import job_of
 from tests.support.rehearsal import rehearse, scripted
 from tests.support.runs import RUN_WALL_S, end_session
+from tests.support.sampling import sampled
 
 pytestmark = pytest.mark.processes
 COMMON = """
@@ -158,7 +159,7 @@ def compare_with_cpu(folder, devices, group_size):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(int(os.environ.get("HEARSAY_DELAY_SEEDS", "1"))))
-@pytest.mark.parametrize("group_size", [1, 2])
+@pytest.mark.parametrize("group_size", sampled([1, 2], in_ci=[1]))
 def test_late_ranks_never_hang(commands, tmp_path, group_size, seed):
     write_files(tmp_path, 4)
     finish(commands.python(job_of(on_stand_in, 4 * group_size, group_size, seed), cwd=tmp_path))

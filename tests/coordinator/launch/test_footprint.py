@@ -181,7 +181,7 @@ HEAVY = (
 )
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.processes
 def test_estimate_against_real_runs(small, hearsay):
     """Within a factor of two, for two runs and for the difference between them.

@@ -91,7 +91,7 @@ def test_rounds_are_those_of_the_matrices(settings):
     np.testing.assert_allclose(final(experiment), x, atol=1e-6)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(
     "settings",
     [

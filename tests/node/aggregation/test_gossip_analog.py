@@ -870,7 +870,7 @@ def test_lost_refresh_keeps_copies(lost):
             np.testing.assert_allclose(past.x[round_], np.mean(met, axis=0), atol=1e-5)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_consensus_error_with_refreshes():
     """The ring of ten at 10 dB in docs/radio.md, which only mixes. Without refreshes the error stalls."""
     courses = {name: run(name, 100) for name in CASES}

@@ -171,7 +171,7 @@ def test_finds_the_minimum(settings):
     assert distance(final(FIVE_STEPS, *settings)) < 1e-4
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(("scale", "weights"), [("common", 1), ("own", np.arange(1, 9)[:, None])])
 def test_unequal_steps_pull_exact_diffusion_unless_its_scale_is_common(monkeypatch, scale, weights):
     """Device i has its loss i + 1 times, and so takes i + 1 steps in an epoch."""

@@ -26,6 +26,7 @@ from protocol.wire.codecs.codec import Layout
 from protocol.wire.codecs.number_format import NumberFormat
 from protocol.wire.frame import FLAG_VOID, Kind
 from tests.support.rehearsal import experiment_of, rehearse
+from tests.support.sampling import sampled
 
 SCALES = torch.tensor([5e4, -3e-4, 1e8, 1e-8] * 5)
 """Statistics of device 1; those of devices 0 and 2 are 10 % smaller and larger."""
@@ -143,9 +144,7 @@ QUICK = {
 }
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name in QUICK else pytest.mark.long) for name in MATRIX]
-)
+@pytest.mark.parametrize("name", sampled(MATRIX, in_ci={*QUICK, *list(MATRIX)[::5]}))
 def test_statistics_are_averaged_and_do_not_affect_the_weights(monkeypatch, name):
     rehearsal, weights, statistics = run(monkeypatch, **MATRIX[name])
     relative = statistics / SCALES

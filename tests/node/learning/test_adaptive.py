@@ -274,7 +274,7 @@ def quadratic_gap(averaging):
     return float(weight.grad.square().sum())
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_normalised_updates_remove_bias():
     plain, normalised = quadratic_gap("plain"), quadratic_gap("normalised")
     assert normalised < plain / 10, (normalised, plain)

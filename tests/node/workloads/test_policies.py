@@ -234,7 +234,7 @@ task = { kind = "distillation", teacher = "reinforcement" }
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.processes
 def test_stages_from_tokens_to_bytes(commands, tmp_path, capsys):
     lines = '{"prompt": "red", "answer": "赤"}\n{"prompt": "a dog", "answer": "пёс"}\n'
