@@ -20,7 +20,7 @@ from enum import Enum
 
 from coordinator.control.checkpoints import CheckpointSchedule
 from coordinator.control.correction_balance import CorrectionBalance
-from coordinator.control.member import Member, OutgoingMessage
+from coordinator.control.member import Member, OutgoingMessage, State
 from coordinator.control.members import Members
 from coordinator.control.membership.device_numbers import DeviceNumbers
 from coordinator.control.membership.handover import Handover
@@ -215,20 +215,23 @@ class Roster:
             return [*self.hear_again(member), OutgoingMessage(peer, NeighboursFinished(devices=done))]
         if member.lost:
             if isinstance(message, Working):
-                member.loads_since_s = now_s  # no other process takes its place meanwhile
-            if isinstance(message, Failed) and member.is_loading:
+                member.keep_place(now_s)
+            if isinstance(message, Failed) and member.state in (State.LOADING, State.CANDIDATE):
                 self._refuse(member, message.reason)
             return []
         member.last_heard_s = now_s
         match message:
+            case Report() | Gains() | Done() if self.phase is RunPhase.GATHERING:
+                return []
             case Report():
                 member.rounds = message.round + 1
                 member.spent_j += joules_of(message)
                 member.air_s = message.cost.air_s
-                self._returns.extend_wait(member, now_s)
+                for taker in self._returns.taking_from(member):
+                    taker.extend_wait(now_s)
                 if member.gains is not None and message.round >= member.gains.round:
                     member.gains = None  # the device went on without a schedule
-                member.donor = None
+                member.end_wait()
                 is_unbalanced = self._balance.receive(message) | self._ended_loops.are_outlasted(
                     member.rounds
                 )
@@ -245,7 +248,8 @@ class Roster:
                 self.notices += self._routes.add(member.device, message.routes)
                 return []
             case Gains():
-                member.gains, member.donor = message, None  # a device that asks has its parameters
+                member.gains = message
+                member.end_wait()  # a device that asks has its parameters
                 return self._scheduler.answer(self.members)
             case Done():
                 member.rounds, member.large_payload_bytes = message.rounds, message.large_payload_bytes
@@ -253,14 +257,15 @@ class Roster:
                 if has_script and not message.was_stopped:
                     self._ended_loops.add(message.rounds)
                     self._balance.lose(member.device)
-                elif message.why_early:
-                    member.left = message.why_early
+                    member.finish()
+                elif message.why_early:  # it informed its neighbours after its last frame
+                    member.finish(message.why_early)
                 elif (message.was_stopped or message.rounds < self.experiment.rounds) and not self.stopped:
-                    member.was_terminated = True
                     bye = OutgoingMessage(peer, Bye())
                     return [bye, *self.lose(member.device, left_after(message.rounds))]
+                else:
+                    member.finish()
                 member.lacks_model = message.lacks_model
-                member.done = True  # if it left early, it informed its neighbours after its last frame
                 if self._liveness.search is not None and not self.stopped:
                     return self._search_on(self._liveness.search, (), now_s)
                 return (
@@ -273,40 +278,43 @@ class Roster:
 
     def _handle_failure(self, member: Member, failed: Failed, now_s: float) -> list[OutgoingMessage]:
         if self.phase is RunPhase.GATHERING:
-            if not (member.was_terminated or self._data.spares_others):  # the former: it was refused
+            if not (member.state is State.REFUSED or self._data.spares_others):
                 raise (BadInput if failed.bad_input else RunError)(failed.reason)
             self._refuse(member, failed.reason)
             return []
         if failed.bad_input and not self.failure:  # a new process would fail likewise
             if self._data.spares_others:
-                member.was_terminated = True
-                return self.lose(member.device, Loss(failed.reason))
+                messages = self.lose(member.device, Loss(failed.reason))
+                if member.lost:
+                    member.dismiss()
+                return messages
             self.fails_with = RunError if failed.is_exception else BadInput
             return self._fail(f"device {member.device}: {failed.reason}")
         search = self._liveness.search
         was_told_to = search is not None and failed.was_stopped
         if not (failed.missed and self.experiment.transport.in_step) and not was_told_to:
             return self.lose(member.device, Loss(failed.reason))
-        member.done = True
+        member.finish()
         if self.stopped:
             return self._end_if_none_is_active()
         return self._search_on(search or HangDetector(member.device, failed.reason), failed.missed, now_s)
 
     def _refuse(self, member: Member, reason: str) -> OutgoingMessage:
         """Give up a process that has not begun its rounds; return the message that tells it why."""
-        if member.is_candidate:
+        if member.state is State.CANDIDATE:
             self._notice(member.device, f"a second process of device {member.device} is refused: {reason}")
             return self._drop_candidate(member.device, Stop(failure=reason, bad_input=True))[0]
-        if member.is_loading or not member.was_terminated:
+        if member.state not in (State.REFUSED, State.DISMISSED):
             named = reason if f"device {member.device}" in reason else f"device {member.device}: {reason}"
             self._notice(
                 member.device, f"{named}; the run continues, and device {member.device} can start again"
             )
-        member.was_terminated, member.is_loading, member.loads_since_s = True, False, float("-inf")
         self._data.withdraw(member.device)
         self._waiting.pop(member.device, None)
-        if self.phase is RunPhase.GATHERING:
-            member.ready = None
+        if member.lost:
+            member.dismiss()
+        else:
+            member.refuse()
             member.has_sent_header = member.has_summarised = False
         return OutgoingMessage(member.peer, Stop(failure=reason, bad_input=True))
 
@@ -327,18 +335,18 @@ class Roster:
     ) -> list[OutgoingMessage]:
         """Let a candidate replace the process of its site, and handle its message as that of the site."""
         member = self.of(candidate.device)
-        if member.done:
+        if member.done or self.failure:
             return self._drop_candidate(member.device, Stop(failure=ENDED))
         del self._candidates[member.device]
         messages = [OutgoingMessage(member.peer, REPLACED)]
         if self.phase is RunPhase.GATHERING:
-            member.ready, member.was_terminated = None, False
+            member.prepare()
             member.has_summarised = False
         else:
             messages += self.lose(member.device, RESTARTED)
             # The log reads the state of a member later, when this one has returned.
             self.changed = [replace(m) if m is member else m for m in self.changed]
-            member.loads_since_s, member.is_loading = now_s, True
+            member.load(now_s)
         member.incarnation = candidate.incarnation
         self.members.connect(member, candidate.peer, candidate.pid, candidate.host)
         return messages + self._prepare(member, message, now_s)
@@ -347,9 +355,12 @@ class Roster:
         self, member: Member, message: HeaderRead | DataRead | Ready, now_s: float
     ) -> list[OutgoingMessage]:
         """Handle a step of a device towards its first round; amid a run, wrong data end only this device."""
-        if self.phase is RunPhase.GATHERING and member.is_candidate:  # any data may still become the run's
+        if self.phase is RunPhase.GATHERING and member.state is State.CANDIDATE:
+            # Any data may still become the run's.
             return self._promote(member, message, now_s)
-        if self.phase is RunPhase.GATHERING and member.was_terminated:  # sent before its refusal arrived
+        if member.state is State.REFUSED:  # sent before its refusal arrived
+            return []
+        if self.phase is not RunPhase.GATHERING and not member.lost:  # it takes part already
             return []
         if isinstance(message, HeaderRead):
             return self._check_header(member, message.header)
@@ -369,11 +380,12 @@ class Roster:
         is_site_back = member.lost and self._data.spares_others
         if is_site_back and (failure := self._returns.find_other_model(member.device, message)):
             return [self._refuse(member, failure)]
-        if member.is_candidate:
+        if member.state is State.CANDIDATE:
             return self._promote(member, message, now_s)
         if member.lost:
             return self._readmit(member, message, now_s) + self._admit_waiting(now_s)
-        member.last_heard_s, member.ready, member.was_terminated = now_s, message, False
+        member.accept(message)
+        member.last_heard_s = now_s
         starters = find_starters(self.members, self.experiment)
         try:
             check_models(starters, latest=member)
@@ -431,7 +443,7 @@ class Roster:
             return self._end_without(member, loss, f"over {self.experiment.transport.kind}")
         if device < self.experiment.aggregation.num_servers and not self.stopped:
             return self._end_without(member, loss, "it is the server, and")
-        member.lost, member.donor = loss, None
+        member.lose(loss)
         self.changed.append(member)
         self._balance.lose(device)
         return (
@@ -451,7 +463,7 @@ class Roster:
         self._waiting.pop(device, None)
         if self.phase is not RunPhase.GATHERING:
             return self.lose(device, loss)
-        self.of(device).ready, self.of(device).was_terminated = None, True
+        self.of(device).refuse()
         self._data.withdraw(device)
         return []
 
@@ -482,7 +494,6 @@ class Roster:
         messages = self._returns.readmit(member, ready, now_s)
         if member.active:
             self._data.admit(member.device)
-            member.was_terminated = member.is_loading = False
             self.changed.append(member)
             self._balance.disturb([member.device])
             if self._checkpoints.every:
@@ -519,6 +530,7 @@ class Roster:
             return []
         self.changed.append(member)
         self._balance.disturb([member.device])
+        member.readmit(member.ready)
         return self._returns.reconnect(member)
 
     def was_only_silent(self, member: Member) -> bool:
@@ -535,7 +547,7 @@ class Roster:
 
     def _end_without(self, member: Member, loss: Loss, why: str) -> list[OutgoingMessage]:
         """End the run: no device can continue without the server, or in lockstep without any lost one."""
-        member.lost = loss
+        member.lose(loss)
         self.changed.append(member)
         failure = f"device {member.device}: {loss}; {why} no device can continue without it"
         remedy = "; start this site again once the coordinator has run hearsay resume"
@@ -596,9 +608,11 @@ class Roster:
         member = self._numbers.restarted(hello, is_gathering=is_gathering)
         if member is not None and self._data.spares_others:
             messages += self._drop_candidate(member.device, REPLACED)
-            if (member.active and not member.was_terminated) or self.was_only_silent(member):
-                new = Member(member.device, peer, hello.pid, hello.host, now_s, member.incarnation + 1)
-                new.lost, new.is_loading, new.is_candidate = RESTARTED, True, True
+            if (member.active and member.state is not State.REFUSED) or self.was_only_silent(member):
+                new = Member(
+                    member.device, peer, hello.pid, hello.host, now_s, state=State.CANDIDATE, lost=RESTARTED
+                )
+                new.incarnation = member.incarnation + 1
                 self._candidates[new.device] = self.members.by_peer[peer] = new
                 return [*messages, self._welcome_of(new)]
             if not member.done:
@@ -606,7 +620,8 @@ class Roster:
         elif member is not None and member.pid != hello.pid:  # perhaps someone started the same device twice
             messages.append(OutgoingMessage(member.peer, Stop()))
         if member is not None and is_gathering:
-            member.last_heard_s, member.ready, member.was_terminated = now_s, None, False
+            member.prepare()
+            member.last_heard_s = now_s
             member.incarnation += 1
         elif len(self.members) == self.experiment.devices:
             if member is not None:
@@ -620,7 +635,7 @@ class Roster:
                 reason = f"run {self.run_id} already has its {self.experiment.devices} devices"
                 return [OutgoingMessage(peer, Refuse(reason=reason)), *messages]
             member.incarnation += 1
-            member.loads_since_s, member.is_loading = now_s, True
+            member.load(now_s)
         else:
             added = self._numbers.add(peer, hello, now_s)
             if isinstance(added, str):
@@ -681,10 +696,10 @@ class Roster:
 
     def _may_be_scored(self, member: Member, now_s: float) -> bool:
         """Say whether an evaluation, which takes only a moment, still waits for a late or lost device."""
-        if member.is_loading:
+        if member.state is State.LOADING:
             is_expected = now_s < member.loads_since_s + self.experiment.runtime.join_wall_s
         else:
-            is_expected = not member.was_terminated and now_s < self.started_s + self.silence_timeout_s
+            is_expected = member.state is State.LOST and now_s < self.started_s + self.silence_timeout_s
         return is_expected and self.can_return(member.device)
 
     def _rejoin(self, peer: bytes, rejoin: Rejoin, now_s: float) -> list[OutgoingMessage]:
@@ -699,16 +714,18 @@ class Roster:
             return [OutgoingMessage(peer, REPLACED if self._data.spares_others else Stop())]
         if member.lost and not self.was_only_silent(member):
             return []
+        if any(m.lost for m in self.members):  # it may have missed that corrections begin anew
+            self._balance.disturb([member.device])
         if member.lost:
             self.changed.append(member)
+        member.rejoin(rejoin.ready)
         self.members.connect(member, peer, rejoin.pid, rejoin.host)
-        member.last_heard_s, member.ready, member.incarnation = now_s, rejoin.ready, rejoin.incarnation
+        member.last_heard_s = now_s
+        member.incarnation = rejoin.incarnation
         member.scheduled_until = rejoin.scheduled_until
         self._checkpoints.every = max(self._checkpoints.every, rejoin.checkpoint_every)
         self._balance.epoch = max(self._balance.epoch, rejoin.correction_epoch)
         self._scheduler.begin(rejoin.ready)
-        if any(m.lost for m in self.members):  # it may have missed that corrections begin anew
-            self._balance.disturb([member.device])
         return [*self._returns.reconnect(member), *self._scheduler.answer(self.members)]
 
     def _start(self, first: list[Member], now_s: float) -> list[OutgoingMessage]:
@@ -728,7 +745,8 @@ class Roster:
                 return []
             for member in first:  # they join once a neighbour takes part
                 if member.device in handover.stranded and member.ready is not None:
-                    self._waiting[member.device], member.ready = member.ready, None
+                    self._waiting[member.device] = member.ready
+                    member.prepare()
             first = [m for m in first if m.ready is not None]
         ready = [m.ready for m in first if m.ready is not None]
         sizes = {m.device: r.num_samples for m, r in zip(first, ready, strict=True)}
@@ -738,8 +756,10 @@ class Roster:
         if absent and self.experiment.is_evaluation:
             self.notices.append(f"the other devices have {self.silence_timeout_s:g} s to join the evaluation")
         self._routes.num_devices = len(first) - len(handover.donors)
+        for member in first:
+            member.start()
         for taker, donor in handover.donors.items():
-            self.of(taker).donor = self.of(donor)
+            self.of(taker).take_from(self.of(donor))
             if not rounds:
                 self.notices.append(
                     f"{earlier}: device {taker} has no model, and takes that of device {donor}"
@@ -783,6 +803,6 @@ class Roster:
         if self.experiment.is_evaluation and not has_waited:  # `end_if_none_rejoins` ends it
             return []
         self.phase = RunPhase.OVER
-        processes = (*self.members, *self._candidates.values())
-        too_late = [OutgoingMessage(m.peer, Stop(failure=ENDED)) for m in processes if m.is_loading]
+        loading = [m for m in self.members if m.state is State.LOADING] + list(self._candidates.values())
+        too_late = [OutgoingMessage(m.peer, Stop(failure=ENDED)) for m in loading]
         return [OutgoingMessage(m.peer, Bye()) for m in self.members if m.done] + too_late

@@ -15,7 +15,7 @@ from coordinator.control.admission import Admission
 from coordinator.control.file_server import FileServer
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.mean_model.evaluation import MeanEvaluation
-from coordinator.control.member import Member, OutgoingMessage
+from coordinator.control.member import Member, OutgoingMessage, State
 from coordinator.control.membership.connection_watch import ConnectionWatch
 from coordinator.control.membership.restarts import Restarts
 from coordinator.control.membership.returns import can_return
@@ -200,7 +200,7 @@ class Server:
                         raise early_end(device, how, processes.logs, has_joined=has_joined)
                     raise RunError(f"a device's process ended before the start ({how}); see {processes.logs}")
                 self._lose(device, how)
-                if self._roster.can_return(device) and not self._roster.of(device).was_terminated:
+                if self._roster.can_return(device) and self._roster.of(device).state is not State.DISMISSED:
                     self._plan_restart(device)
             now_s = self._clock()
             for device in self._restarts.take_due(now_s):
@@ -310,7 +310,11 @@ class Server:
             else:
                 self._receive(peer, parts, sender)
             self._meter.count(peer, sent=parts)
-            if not sentinels and (member := self._roster.member(peer)) and not member.is_candidate:
+            if (
+                not sentinels
+                and (member := self._roster.member(peer))
+                and member.state is not State.CANDIDATE
+            ):
                 self._connections.hear(member.device, frames[-1])
         return False
 
@@ -452,7 +456,7 @@ class Server:
         for member in self._roster.members:
             if member.active:
                 processes.adopt(member.device, member.pid)
-            elif processes.had_started(member.pid) and not (member.done or member.was_terminated):
+            elif processes.had_started(member.pid) and member.state is State.LOST:
                 self._plan_restart(member.device)
         self._receive_unsent()
 

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from coordinator.control.member import State
 from coordinator.control.roster import Roster
 from coordinator.network.network import lay_out
 from coordinator.results.history.history import History
@@ -40,7 +41,8 @@ def test_takeover_of_a_stored_log(reason, cause):
     assert [(event.reason, event.cause) for event in run.died] == [(reason, cause)]
     roster = Roster(experiment, "run", "/nowhere", lay_out(experiment))
     roster.take_over(run, 0.0)
-    assert roster.of(1).was_terminated == (cause == "terminated")  # such a device is not started again
+    # A dismissed device is not started again.
+    assert roster.of(1).state is (State.DISMISSED if cause == "terminated" else State.LOST)
     rejoin = Rejoin(run_id="run", device=1, incarnation=0, pid=1, host="h", ready=make_ready(1))
     roster.receive(b"again", rejoin, 0.0)
     assert roster.of(1).active == (cause in ("silent", "disconnected"))

@@ -8,7 +8,7 @@ from bisect import insort
 from collections.abc import Sequence
 from statistics import fmean
 
-from coordinator.control.member import Member
+from coordinator.control.member import Member, State
 from coordinator.results.folder.resume_point import ResumePoint
 from protocol.host.loss import Loss
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
@@ -19,19 +19,16 @@ ABSENT = Loss("has not joined")
 def add_absent(members: list[Member], num_devices: int, point: ResumePoint, now_s: float) -> list[Member]:
     """Give each device a place among the members; mark those that are not ready, and return them."""
     for member in members:
-        if member.ready is None and not member.was_terminated:
-            member.loads_since_s, member.is_loading = (
-                now_s,
-                True,
-            )  # no other process takes its place meanwhile
+        if member.ready is None:
+            member.miss_start(ABSENT, now_s)
     for device in set(range(num_devices)) - {member.device for member in members}:
-        member = Member(device, device.to_bytes(DEVICE_ID_BYTES), 0, "", now_s)
+        member = Member(device, device.to_bytes(DEVICE_ID_BYTES), 0, "", now_s, state=State.LOST, lost=ABSENT)
         member.spent_j = point.spent_j.get(device, 0.0)
         insort(members, member, key=lambda m: m.device)
     absent = [member for member in members if member.ready is None]
     for member in absent:
         resume = point.devices.get(member.device)
-        member.lost, member.rounds = ABSENT, resume.rounds if resume and resume.checkpoint else 0
+        member.rounds = resume.rounds if resume and resume.checkpoint else 0
     return absent
 
 

@@ -62,9 +62,12 @@ class Returns:
             return [OutgoingMessage(member.peer, Stop(failure=str(error)))]
         if 0 in detours:
             return [OutgoingMessage(member.peer, ChangeAddress(towards=detours[0]))]
-        member.ready, member.last_heard_s = ready, now_s
-        member.donor, member.has_waited = donor, False
-        start = self.starts.of(member.device, None, self._resume(member))
+        resume = self._resume(member)
+        member.readmit(ready)
+        if donor:
+            member.take_from(donor)
+        member.last_heard_s = now_s
+        start = self.starts.of(member.device, None, resume)
         return [OutgoingMessage(member.peer, start), *self.reconnect(member)]
 
     def find_other_model(self, device: int, ready: Ready) -> str:
@@ -81,8 +84,8 @@ class Returns:
         return self._is_isolated or (self._find_donor(member) or self._find_taker(member)) is not None
 
     def reconnect(self, member: Member) -> list[OutgoingMessage]:
-        """Count a device as living again; tell it and its neighbours all that they may have missed."""
-        member.lost, messages = None, list[OutgoingMessage]()
+        """Tell a device that is back, and its neighbours, all that they may have missed."""
+        messages = []
         for neighbour in self.starts.neighbours_of(member):
             if not neighbour.active:
                 death = DeviceDied(device=neighbour.device, incarnation=neighbour.incarnation)
@@ -137,13 +140,8 @@ class Returns:
             neighbour.peer, DeviceReturned(neighbour=seen, needs_parameters=needs_parameters)
         )
 
-    def extend_wait(self, donor: Member, now_s: float) -> None:
-        """Restart, once, the silence timeout of devices that had to wait for the end of a donor's round."""
-        for member in self._taking_from(donor):
-            if not member.has_waited:
-                member.last_heard_s, member.has_waited = now_s, True
-
-    def _taking_from(self, donor: Member) -> list[Member]:
+    def taking_from(self, donor: Member) -> list[Member]:
+        """Return the devices that wait for the parameters of this one."""
         neighbours = (self.starts.members[n] for n in self.starts.network.turns[donor.device])
         return [m for m in neighbours if m.donor is donor]
 
@@ -153,11 +151,12 @@ class Returns:
         Returns messages to send, and the devices without any donor.
         """
         messages, stranded = list[OutgoingMessage](), list[Member]()
-        for member in self._taking_from(donor):
-            member.donor, member.has_waited = self._find_donor(member), False
-            if member.donor is not None:
-                messages.append(self._tell(member.donor, member))
+        for member in self.taking_from(donor):
+            if other := self._find_donor(member):
+                member.take_from(other)
+                messages.append(self._tell(other, member))
             else:
+                member.end_wait()
                 messages.append(OutgoingMessage(member.peer, Stop()))
                 stranded.append(member)
         return messages, stranded

@@ -47,5 +47,5 @@ def request_addresses(starters: Sequence[Member]) -> list[OutgoingMessage]:
     ready = [m.ready for m in starters if m.ready is not None]
     detours = find_address_changes(ready, [m.device for m in starters])
     for place in detours:
-        starters[place].ready = None
+        starters[place].prepare()
     return [OutgoingMessage(starters[at].peer, ChangeAddress(towards=host)) for at, host in detours.items()]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from coordinator.control.member import State
 from coordinator.control.roster import RunPhase
 from coordinator.control.start.script_runs import LateScripts
 from protocol.errors import RunError
@@ -31,7 +32,7 @@ def test_loops_end_the_run_and_corrections_are_reset_once_if_some_are_longer(lon
 def test_an_exception_in_one_script_leaves_the_others_running():
     it = started(3, **SCRIPT)
     it.receive(b"1", Failed(reason="ValueError: x", is_exception=True), 1.0)
-    assert (it.phase, it.can_return(1), it.of(1).was_terminated) == (RunPhase.RUNNING, True, False)
+    assert (it.phase, it.can_return(1), it.of(1).state) == (RunPhase.RUNNING, True, State.LOST)
 
 
 def test_scripts_that_have_joined_are_kept_waiting_for_the_others():
