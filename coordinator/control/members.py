@@ -26,6 +26,12 @@ class Members(list[Member]):
         found = self[place : place + 1]
         return found[0] if found and found[0].device == device else None
 
+    def of(self, device: int) -> Member:
+        """Return a device that has joined."""
+        member = self.find(device)
+        assert member is not None
+        return member
+
     def first_free(self) -> int:
         """Return the lowest device number that no process has yet."""
         return bisect_left(range(len(self)), True, key=lambda place: self[place].device > place)

@@ -1,7 +1,8 @@
 """The roster: a state machine of the devices of a run, without sockets and without a clock.
 
 It takes in messages of devices and returns the messages to send. A run gathers until enough devices are
-ready, continues with the devices that are left, and is over when each device is done or lost.
+ready, continues with the devices that are left, and is over when each device is done or lost. `Reception`,
+`Gathering` and `Readmission` decide which new processes take part, and when.
 
 Invariants (docs/developers/architecture.md has the states):
 
@@ -27,13 +28,14 @@ from coordinator.control.membership.handover import Handover
 from coordinator.control.membership.hang_detector import HangDetector
 from coordinator.control.membership.late_joins import add_absent, with_estimates
 from coordinator.control.membership.liveness import Liveness
+from coordinator.control.membership.readmission import Readmission
+from coordinator.control.membership.reception import ENDED, REPLACED, Reception
 from coordinator.control.membership.returns import Returns, can_return
 from coordinator.control.membership.slow_work import SlowWork
 from coordinator.control.membership.takeover import restore_members_
 from coordinator.control.scheduler import AllReduceScheduler, on_networks
-from coordinator.control.start.data_agreement import DataAgreement, NewData, SiteRefused
-from coordinator.control.start.gathering import ModelsDiffer, check_models, find_starters, request_addresses
-from coordinator.control.start.reachability import Unreachable
+from coordinator.control.start.data_agreement import DataAgreement, NewData
+from coordinator.control.start.gathering import Gathering
 from coordinator.control.start.route_report import RouteReport
 from coordinator.control.start.script_runs import EndedLoops
 from coordinator.control.start.start_messages import StartMessages
@@ -42,28 +44,21 @@ from coordinator.results.folder.resume_point import ResumePoint
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.history.history import History
 from coordinator.results.log.events import Scheduled
-from protocol.data.header import Header
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput, DevicesLost, HearsayError, RunError
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import sizes_of, with_sizes
-from protocol.experiment.workers import worker_size
 from protocol.host.loss import Loss, left_after
 from protocol.host.network.relay_tickets import RelayAccess
-from protocol.host.out_of_memory import sigkill_hint
-from protocol.host.status import own_status
 from protocol.host.storage.run_files import folder_id
 from protocol.radio.packet_errors import PacketErrorTable
-from protocol.stored.earlier_run import MISSING_MODEL_REMEDY
-from protocol.wire.messages.base import PROTOCOL_VERSION, Working
+from protocol.wire.messages.base import Working
 from protocol.wire.messages.from_coordinator import (
     Bye,
     CheckpointEvery,
-    DataAgreed,
     DeviceDied,
     GpuAssignment,
-    HeaderAccepted,
     NeighboursFinished,
     Refuse,
     ResetCorrections,
@@ -87,11 +82,6 @@ from protocol.wire.messages.from_device import (
 from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
 
 TOO_LATE = Loss("rejoined, but no neighbour was left from which to copy the model")
-ENDED = "the run has ended before this device could take part"
-REPLACED = Stop(
-    failure="another process has joined with this invitation, and replaces this one", bad_input=True
-)
-RESTARTED = Loss("its process was restarted", "restarted")
 CLOSED = Loss("its connection was closed", "disconnected")
 
 
@@ -139,11 +129,6 @@ class Roster:
     relay: RelayAccess | None = None
     written_paths: dict[str, str] = field(default_factory=dict)
     """For invited sites: the paths of the experiment as its user wrote them."""
-    _waiting: dict[int, Ready] = field(default_factory=dict)
-    """Late devices that are ready, and have no neighbour with parameters yet."""
-    _candidates: dict[int, Member] = field(default_factory=dict)
-    _noticed: dict[int | None, str] = field(default_factory=dict)
-    """The last refusal of each device, which its service may repeat for days."""
     _balance: CorrectionBalance = field(default_factory=CorrectionBalance)
     _ended_loops: EndedLoops = field(default_factory=EndedLoops)
 
@@ -170,6 +155,9 @@ class Roster:
         self._numbers = DeviceNumbers(experiment, self.run_id, self.members, self.resumes_at)
         self._liveness = Liveness(experiment, self.members)
         self._slow = SlowWork(experiment.runtime.heartbeat_wall_s / 2)
+        self._reception = reception = Reception(self, self._numbers, self._data)
+        self._gathering = Gathering(self, reception, self._data, network, self.resumes_at, self._start)
+        self._readmission = Readmission(self, reception, self._data, self._returns, self._take_back)
 
     @property
     def advanced_s(self) -> float:
@@ -200,15 +188,18 @@ class Roster:
 
         Raises BadInput or RunError if the run cannot start because of it.
         """
+        is_gathering = self.phase is RunPhase.GATHERING
         if isinstance(message, Hello):
-            return self._welcome(peer, message, now_s)
+            return self._reception.welcome(peer, message, now_s, is_gathering=is_gathering)
         if isinstance(message, Rejoin):
             return self._rejoin(peer, message, now_s)
         member = self.member(peer)
         if member is None:
             return []
+        if is_gathering and not isinstance(message, Working):
+            return self._gathering.receive(member, message, now_s)
         if isinstance(message, HeaderRead | DataRead | Ready):
-            return self._prepare(member, message, now_s)
+            return self._readmission.prepare(member, message, now_s)
         if isinstance(message, Waiting) and message.is_cut_off and self.phase is RunPhase.RUNNING:
             member.last_heard_s = now_s
             done = tuple(m.device for m in self._starts.neighbours_of(member) if m.done)
@@ -217,12 +208,10 @@ class Roster:
             if isinstance(message, Working):
                 member.keep_place(now_s)
             if isinstance(message, Failed) and member.state in (State.LOADING, State.CANDIDATE):
-                self._refuse(member, message.reason)
+                self._reception.refuse(member, message.reason)
             return []
         member.last_heard_s = now_s
         match message:
-            case Report() | Gains() | Done() if self.phase is RunPhase.GATHERING:
-                return []
             case Report():
                 member.rounds = message.round + 1
                 member.spent_j += joules_of(message)
@@ -239,7 +228,7 @@ class Roster:
                 interval = self._checkpoints.announce(
                     message, self.members, run_wall_s=now_s - self.started_s, first_round=self.first_round
                 )
-                return interval + resets + self._admit_waiting(now_s)
+                return interval + resets + self._readmission.admit_waiting(now_s)
             case Working():
                 return self._slow.pass_on(message, self.members, now_s)
             case Waiting() | ModelPiece() | MeanMetrics():
@@ -253,8 +242,7 @@ class Roster:
                 return self._scheduler.answer(self.members)
             case Done():
                 member.rounds, member.large_payload_bytes = message.rounds, message.large_payload_bytes
-                has_script = self.experiment.has_script
-                if has_script and not message.was_stopped:
+                if self.experiment.has_script and not message.was_stopped:
                     self._ended_loops.add(message.rounds)
                     self._balance.lose(member.device)
                     member.finish()
@@ -277,11 +265,6 @@ class Roster:
                 return self._handle_failure(member, message, now_s)
 
     def _handle_failure(self, member: Member, failed: Failed, now_s: float) -> list[OutgoingMessage]:
-        if self.phase is RunPhase.GATHERING:
-            if not (member.state is State.REFUSED or self._data.spares_others):
-                raise (BadInput if failed.bad_input else RunError)(failed.reason)
-            self._refuse(member, failed.reason)
-            return []
         if failed.bad_input and not self.failure:  # a new process would fail likewise
             if self._data.spares_others:
                 messages = self.lose(member.device, Loss(failed.reason))
@@ -299,133 +282,13 @@ class Roster:
             return self._end_if_none_is_active()
         return self._search_on(search or HangDetector(member.device, failed.reason), failed.missed, now_s)
 
-    def _refuse(self, member: Member, reason: str) -> OutgoingMessage:
-        """Give up a process that has not begun its rounds; return the message that tells it why."""
-        if member.state is State.CANDIDATE:
-            self._notice(member.device, f"a second process of device {member.device} is refused: {reason}")
-            return self._drop_candidate(member.device, Stop(failure=reason, bad_input=True))[0]
-        if member.state not in (State.REFUSED, State.DISMISSED):
-            named = reason if f"device {member.device}" in reason else f"device {member.device}: {reason}"
-            self._notice(
-                member.device, f"{named}; the run continues, and device {member.device} can start again"
-            )
-        self._data.withdraw(member.device)
-        self._waiting.pop(member.device, None)
-        if member.lost:
-            member.dismiss()
-        else:
-            member.refuse()
-            member.has_sent_header = member.has_summarised = False
-        return OutgoingMessage(member.peer, Stop(failure=reason, bad_input=True))
-
-    def _notice(self, device: int | None, line: str) -> None:
-        own_status().note("last_error", line)
-        if self._noticed.get(device) != line:
-            self._noticed[device] = line
-            self.notices.append(line)
-
-    def _drop_candidate(self, device: int, stop: Stop) -> list[OutgoingMessage]:
-        if (candidate := self._candidates.pop(device, None)) is None:
-            return []
-        del self.members.by_peer[candidate.peer]
-        return [OutgoingMessage(candidate.peer, stop)]
-
-    def _promote(
-        self, candidate: Member, message: HeaderRead | DataRead | Ready, now_s: float
-    ) -> list[OutgoingMessage]:
-        """Let a candidate replace the process of its site, and handle its message as that of the site."""
-        member = self.of(candidate.device)
-        if member.done or self.failure:
-            return self._drop_candidate(member.device, Stop(failure=ENDED))
-        del self._candidates[member.device]
-        messages = [OutgoingMessage(member.peer, REPLACED)]
-        if self.phase is RunPhase.GATHERING:
-            member.prepare()
-            member.has_summarised = False
-        else:
-            messages += self.lose(member.device, RESTARTED)
-            # The log reads the state of a member later, when this one has returned.
-            self.changed = [replace(m) if m is member else m for m in self.changed]
-            member.load(now_s)
-        member.incarnation = candidate.incarnation
-        self.members.connect(member, candidate.peer, candidate.pid, candidate.host)
-        return messages + self._prepare(member, message, now_s)
-
-    def _prepare(
-        self, member: Member, message: HeaderRead | DataRead | Ready, now_s: float
-    ) -> list[OutgoingMessage]:
-        """Handle a step of a device towards its first round; amid a run, wrong data end only this device."""
-        if self.phase is RunPhase.GATHERING and member.state is State.CANDIDATE:
-            # Any data may still become the run's.
-            return self._promote(member, message, now_s)
-        if member.state is State.REFUSED:  # sent before its refusal arrived
-            return []
-        if self.phase is not RunPhase.GATHERING and not member.lost:  # it takes part already
-            return []
-        if isinstance(message, HeaderRead):
-            return self._check_header(member, message.header)
-        try:
-            if isinstance(message, DataRead):
-                member.has_summarised = not message.pieces_left
-                devices = self._data.add(member.device, message)
-                agreed = DataAgreed(encoding=self.data.encoding) if self.data else None
-                return self._answer_data(member, devices, agreed)
-            self._data.check(member.device, message.fingerprint)
-        except BadInput as error:
-            is_dispensable = isinstance(error, SiteRefused) and self.experiment.has_late_devices
-            is_dispensable &= member.device >= self.experiment.aggregation.num_servers
-            if self.phase is RunPhase.GATHERING and not (is_dispensable or self._data.spares_others):
-                raise
-            return [self._refuse(member, str(error))]
-        is_site_back = member.lost and self._data.spares_others
-        if is_site_back and (failure := self._returns.find_other_model(member.device, message)):
-            return [self._refuse(member, failure)]
-        if member.state is State.CANDIDATE:
-            return self._promote(member, message, now_s)
-        if member.lost:
-            return self._readmit(member, message, now_s) + self._admit_waiting(now_s)
-        member.accept(message)
-        member.last_heard_s = now_s
-        starters = find_starters(self.members, self.experiment)
-        try:
-            check_models(starters, latest=member)
-            requests = request_addresses(starters) if starters else []
-        except (ModelsDiffer, Unreachable) as error:
-            if not self._data.spares_others:
-                raise
-            return [self._refuse(self.of(device), str(error)) for device in error.devices]
-        return requests or (self._start(starters, now_s) if starters else [])
-
-    def _check_header(self, member: Member, header: Header) -> list[OutgoingMessage]:
-        """Let devices send their statistics; raises BadInput for an error of the experiment itself."""
-        member.has_sent_header = True
-        if header.common_fingerprint and self.phase is not RunPhase.GATHERING:
-            try:
-                self._data.check(member.device, header.common_fingerprint)
-            except BadInput as error:
-                return [self._refuse(member, str(error))]
-        devices = self._data.add_header(member.device, header)
-        return self._answer_data(member, devices, HeaderAccepted(encoding=self._data.schema))
-
-    def _answer_data(
-        self, sender: Member, devices: Sequence[int], answer: HeaderAccepted | DataAgreed | None
-    ) -> list[OutgoingMessage]:
-        """Return an answer for some devices, and the refusals of the data agreement."""
-        members = [sender if device == sender.device else self.of(device) for device in devices]
-        messages = [OutgoingMessage(member.peer, answer) for member in members if answer]
-        messages += [self._refuse(self.of(device), why) for device, why in self._data.refused.items()]
-        self._data.refused.clear()
-        return messages
-
     def member(self, peer: bytes) -> Member | None:
         """Return the device behind a peer of the control socket; None if it has not joined."""
         return self.members.by_peer.get(peer)
 
     def of(self, device: int) -> Member:
         """Return a device that has joined."""
-        member = self.members.find(device)
-        assert member is not None
-        return member
+        return self.members.of(device)
 
     def lose(self, device: int, loss: Loss) -> list[OutgoingMessage]:
         """Mark a device as lost, and tell its neighbours not to wait for it.
@@ -435,16 +298,14 @@ class Roster:
         member = self.of(device)
         if not member.active or self.failure:
             return []
-        if self.phase is RunPhase.GATHERING and self._data.spares_others:
-            return [self._refuse(member, loss.reason)]
         if self.phase is RunPhase.GATHERING:
-            raise RunError(f"device {device} was lost before the start: {loss}{sigkill_hint([loss])}")
+            return self._gathering.lose(member, loss)
+        member.lose(loss)
+        self.changed.append(replace(member))  # a copy, since it may be back before the log has its loss
         if self.experiment.transport.in_step and not self.stopped:
             return self._end_without(member, loss, f"over {self.experiment.transport.kind}")
         if device < self.experiment.aggregation.num_servers and not self.stopped:
             return self._end_without(member, loss, "it is the server, and")
-        member.lose(loss)
-        self.changed.append(member)
         self._balance.lose(device)
         return (
             self._announce_death(member)
@@ -460,7 +321,7 @@ class Roster:
 
     def expel(self, device: int, loss: Loss) -> list[OutgoingMessage]:
         """Give up the process of a device in any phase; another one may take its place."""
-        self._waiting.pop(device, None)
+        self._reception.waiting.pop(device, None)
         if self.phase is not RunPhase.GATHERING:
             return self.lose(device, loss)
         self.of(device).refuse()
@@ -475,20 +336,17 @@ class Roster:
         reset = ResetCorrections(correction_epoch=self._balance.begin_anew())
         return self.members.to_active(reset)
 
+    def is_ending(self) -> bool:
+        """Say whether the run was stopped or is over."""
+        return self.stopped or self.phase is RunPhase.OVER
+
     def can_return(self, device: int) -> bool:
         """Say whether a device was lost and may take part again as a new process."""
         goes_on = self.phase is RunPhase.RUNNING and not self.stopped
         return goes_on and can_return(self.experiment) and bool(self.of(device).lost)
 
-    def _readmit(self, member: Member, ready: Ready, now_s: float) -> list[OutgoingMessage]:
-        """Let a lost device take part again, if the run still goes on."""
-        if not self.can_return(member.device):
-            return [OutgoingMessage(member.peer, Stop(failure=ENDED))]
-        in_worker = worker_size(self.experiment) > 1  # its neighbours may have died with it
-        if (self.experiment.has_late_devices or in_worker) and not self._returns.has_donor(member):
-            if self._waiting.setdefault(member.device, ready) is ready and not in_worker:
-                self.notices.append(f"device {member.device} is waiting for one of its neighbours to join")
-            return []
+    def _take_back(self, member: Member, ready: Ready, now_s: float) -> list[OutgoingMessage]:
+        """Let the new process of a lost device begin its rounds, if it gets a donor and can be reached."""
         self._scheduler.begin(ready)  # a new coordinator may not have done that
         self._set_size(member.device, ready.num_samples)
         messages = self._returns.readmit(member, ready, now_s)
@@ -498,18 +356,6 @@ class Roster:
             self._balance.disturb([member.device])
             if self._checkpoints.every:
                 messages.append(OutgoingMessage(member.peer, CheckpointEvery(rounds=self._checkpoints.every)))
-        return messages
-
-    def _admit_waiting(self, now_s: float) -> list[OutgoingMessage]:
-        """Admit the waiting devices that have a donor by now; now and then, tell the others to wait on."""
-        messages = []
-        while able := [d for d in self._waiting if self._returns.has_donor(self.of(d))]:
-            for device in able:  # in a worker, each may be the donor of the next
-                messages += self._readmit(self.of(device), self._waiting.pop(device), now_s)
-        for member in map(self.of, self._waiting):
-            if now_s - member.last_heard_s > self.experiment.runtime.heartbeat_wall_s:
-                member.last_heard_s = now_s
-                messages.append(OutgoingMessage(member.peer, Working(round=0)))
         return messages
 
     def _set_size(self, device: int, num_samples: int) -> None:
@@ -547,8 +393,6 @@ class Roster:
 
     def _end_without(self, member: Member, loss: Loss, why: str) -> list[OutgoingMessage]:
         """End the run: no device can continue without the server, or in lockstep without any lost one."""
-        member.lose(loss)
-        self.changed.append(member)
         failure = f"device {member.device}: {loss}; {why} no device can continue without it"
         remedy = "; start this site again once the coordinator has run hearsay resume"
         return self._fail(failure, remedy if self._data.spares_others else "")
@@ -572,7 +416,7 @@ class Roster:
         Devices that have not answered may still be training.
         """
         search = self._liveness.search
-        if search is None or self.phase is RunPhase.OVER or self.stopped:
+        if search is None or self.is_ending():
             return []
         return self._fail(search.failure) if self._liveness.has_searched(now_s) else []
 
@@ -595,67 +439,14 @@ class Roster:
         self.stopped = True
         return self.members.to_active(Stop(failure=failure))
 
-    def _welcome(self, peer: bytes, hello: Hello, now_s: float) -> list[OutgoingMessage]:
-        if hello.protocol != PROTOCOL_VERSION:
-            reason = f"it uses protocol version {PROTOCOL_VERSION}, this device version {hello.protocol}"
-            if self._data.spares_others:
-                self._notice(hello.rank, f"device {hello.rank} has another release; install this one there")
-            return [OutgoingMessage(peer, Refuse(reason=reason))]
-        is_gathering = self.phase is RunPhase.GATHERING
-        if is_gathering:
-            self._numbers.check_world_size(hello)
-        messages, hello = [], self._numbers.resolve(hello, now_s)
-        member = self._numbers.restarted(hello, is_gathering=is_gathering)
-        if member is not None and self._data.spares_others:
-            messages += self._drop_candidate(member.device, REPLACED)
-            if (member.active and member.state is not State.REFUSED) or self.was_only_silent(member):
-                new = Member(
-                    member.device, peer, hello.pid, hello.host, now_s, state=State.CANDIDATE, lost=RESTARTED
-                )
-                new.incarnation = member.incarnation + 1
-                self._candidates[new.device] = self.members.by_peer[peer] = new
-                return [*messages, self._welcome_of(new)]
-            if not member.done:
-                messages.append(OutgoingMessage(member.peer, REPLACED))
-        elif member is not None and member.pid != hello.pid:  # perhaps someone started the same device twice
-            messages.append(OutgoingMessage(member.peer, Stop()))
-        if member is not None and is_gathering:
-            member.prepare()
-            member.last_heard_s = now_s
-            member.incarnation += 1
-        elif len(self.members) == self.experiment.devices:
-            if member is not None:
-                messages += self.lose(member.device, RESTARTED)
-            free = [m for m in self.members if m.lost and self.can_return(m.device)]
-            member = self._numbers.replaced(hello, member, free, now_s)
-            if member is None and (self.stopped or self.phase is RunPhase.OVER):
-                # A refusal is bad input, after which a service would not wait for `hearsay resume`.
-                return [OutgoingMessage(peer, Stop(failure=ENDED)), *messages]
-            if member is None:
-                reason = f"run {self.run_id} already has its {self.experiment.devices} devices"
-                return [OutgoingMessage(peer, Refuse(reason=reason)), *messages]
-            member.incarnation += 1
-            member.load(now_s)
-        else:
-            added = self._numbers.add(peer, hello, now_s)
-            if isinstance(added, str):
-                return [OutgoingMessage(peer, Refuse(reason=added))]
-            member = added
-        self.members.connect(member, peer, hello.pid, hello.host)
-        member.has_sent_header = member.has_summarised = member.is_unreachable = False
-        self._waiting.pop(member.device, None)
-        return [*messages, self._welcome_of(member)]
-
-    def _welcome_of(self, member: Member) -> OutgoingMessage:
-        return OutgoingMessage(member.peer, self._describe_run(member.device, member.incarnation))
-
     def preview(self, device: int) -> Welcome | Refuse:
         """Return the run and any fixed schema for the dry run of a site, without admitting it."""
         if device >= self.experiment.devices:
             return Refuse(reason=f"run {self.run_id} has only {self.experiment.devices} devices")
-        return self._describe_run(device, 0).model_copy(update={"start_schema": self._data.schema})
+        return self.describe(device, 0).model_copy(update={"start_schema": self._data.schema})
 
-    def _describe_run(self, device: int, incarnation: int) -> Welcome:
+    def describe(self, device: int, incarnation: int) -> Welcome:
+        """Return what a new process needs to know of the run."""
         return Welcome(
             run_id=self.run_id,
             correction_epoch=self._balance.epoch,
@@ -728,26 +519,8 @@ class Roster:
         self._scheduler.begin(rejoin.ready)
         return [*self._returns.reconnect(member), *self._scheduler.answer(self.members)]
 
-    def _start(self, first: list[Member], now_s: float) -> list[OutgoingMessage]:
-        """Begin the rounds with the devices that are ready, unless none of them has the run's model."""
-        starters = {m.device: m.ready for m in first if m.ready}
-        handover = Handover.plan(self.experiment, self.network, self.resumes_at, starters)
-        rounds, earlier = self.resumes_at.rounds, f"model.start_from = {self.experiment.model.start_from}"
-        if handover.stranded and not rounds and len(first) == self.experiment.devices:
-            why = f"{earlier}: has no model for it, and no neighbour can send one; {MISSING_MODEL_REMEDY}"
-            if not self._data.spares_others:
-                raise BadInput(f"device {min(handover.stranded)}: {why}")
-            return [self._refuse(self.of(device), why) for device in sorted(handover.stranded)]
-        if handover.stranded and self.experiment.has_late_devices:
-            if len(handover.stranded) == len(first):
-                wanted = f"round {rounds}" if rounds else earlier
-                self.notices.append(f"waiting for a site with the model of {wanted}")
-                return []
-            for member in first:  # they join once a neighbour takes part
-                if member.device in handover.stranded and member.ready is not None:
-                    self._waiting[member.device] = member.ready
-                    member.prepare()
-            first = [m for m in first if m.ready is not None]
+    def _start(self, first: list[Member], handover: Handover, now_s: float) -> list[OutgoingMessage]:
+        """Begin the rounds with these devices; the others count as lost."""
         ready = [m.ready for m in first if m.ready is not None]
         sizes = {m.device: r.num_samples for m, r in zip(first, ready, strict=True)}
         self._begin_with([sizes.get(d, 0) for d in range(self.experiment.devices)], ready[0].flops_per_sample)
@@ -760,7 +533,8 @@ class Roster:
             member.start()
         for taker, donor in handover.donors.items():
             self.of(taker).take_from(self.of(donor))
-            if not rounds:
+            if not self.resumes_at.rounds:
+                earlier = f"model.start_from = {self.experiment.model.start_from}"
                 self.notices.append(
                     f"{earlier}: device {taker} has no model, and takes that of device {donor}"
                 )
@@ -803,6 +577,7 @@ class Roster:
         if self.experiment.is_evaluation and not has_waited:  # `end_if_none_rejoins` ends it
             return []
         self.phase = RunPhase.OVER
-        loading = [m for m in self.members if m.state is State.LOADING] + list(self._candidates.values())
+        loading = [m for m in self.members if m.state is State.LOADING]
+        loading += self._reception.candidates.values()
         too_late = [OutgoingMessage(m.peer, Stop(failure=ENDED)) for m in loading]
         return [OutgoingMessage(m.peer, Bye()) for m in self.members if m.done] + too_late

@@ -310,11 +310,8 @@ class Server:
             else:
                 self._receive(peer, parts, sender)
             self._meter.count(peer, sent=parts)
-            if (
-                not sentinels
-                and (member := self._roster.member(peer))
-                and member.state is not State.CANDIDATE
-            ):
+            member = self._roster.member(peer)
+            if not sentinels and member and member.state is not State.CANDIDATE:
                 self._connections.hear(member.device, frames[-1])
         return False
 

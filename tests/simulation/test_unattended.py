@@ -46,7 +46,7 @@ def test_sites_whose_run_is_never_resumed_finish_it_and_join_the_next(files, pau
 
 
 def test_a_site_of_another_release_tries_again(monkeypatch):
-    monkeypatch.setattr("coordinator.control.roster.PROTOCOL_VERSION", 1000)
+    monkeypatch.setattr("coordinator.control.membership.reception.PROTOCOL_VERSION", 1000)
     with FLEETS["sites"].launch(Plan("sites", (), TWO)) as fleet:
         fleet.world.run_for(30)
         assert exit_codes(fleet, "device 1") == [EXIT_CANNOT_JOIN, None]

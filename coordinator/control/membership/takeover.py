@@ -16,12 +16,11 @@ def restore_members_(members: Members, run: History, now_s: float) -> None:
     }
     left = {event.device: event.reason for event in run.left}
     for device, (totals, joules) in enumerate(zip(run.devices, by_device(run.devices), strict=True)):
-        member = Member(
-            device, b"", run.pids[device], "", now_s, run.incarnations[device], state=State.EXPECTED
-        )
+        member = Member(device, b"", run.pids[device], "", now_s, state=State.EXPECTED)
+        member.incarnation = run.incarnations[device]
         members.connect(member, device.to_bytes(DEVICE_ID_BYTES), member.pid, member.host)
         member.spent_j, member.rounds = joules.total, totals.last_round + 1
-        if device in lost:
+        if device in lost:  # if it has also finished, that was before a resume
             member.lose(lost[device])
         elif device in left or device in run.finished:
             member.finish(left.get(device, ""))

@@ -183,10 +183,10 @@ def test_revoked_device_is_not_admitted_from_the_queue(tmp_path):
     for device in (0, 1, 3):
         roster.receive(b"%d" % device, Hello(pid=device, host="h", rank=device), 0)
         roster.receive(b"%d" % device, make_ready(device), 0)
-    assert 3 in roster._waiting
+    assert 3 in roster._reception.waiting
     update_invitations(fleet.folder, 5, revoke=[3])
     assert sent(gate.follow(1)) == [(b"3", Stop)]
-    assert not roster._waiting
+    assert not roster._reception.waiting
 
 
 def test_waiting_site_is_no_living_device(monkeypatch):

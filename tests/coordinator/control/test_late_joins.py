@@ -5,8 +5,9 @@ from time import monotonic
 
 import pytest
 
+from coordinator.control.membership.reception import ENDED
 from coordinator.control.recorder import Recorder
-from coordinator.control.roster import ENDED, Roster, RunPhase
+from coordinator.control.roster import Roster, RunPhase
 from coordinator.network.network import lay_out
 from coordinator.results.folder.resume_point import ResumePoint
 from coordinator.results.folder.run_folder import RunFolder
