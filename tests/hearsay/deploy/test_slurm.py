@@ -330,6 +330,21 @@ def test_sweep_script(shell, tmp_path):
         assert (code, message in stderr) == (2, True)
 
 
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("inside", "problem"), [("notes", "the folder is not empty"), ("tuning", "contains a tuned sweep")]
+)
+def test_refused_folder_of_a_sweep_is_named_by_its_option(shell, tmp_path, inside, problem):
+    """`--out` names the script here."""
+    folder = tmp_path / "sweep"
+    (folder / inside).mkdir(parents=True)
+    code, _, stderr = shell(
+        "render", "slurm", write_study(tmp_path / "study"), "seed=1:2", "--folder", folder
+    )
+    assert code == 2
+    assert f"hearsay: --folder {folder}: {problem}" in stderr
+
+
 @pytest.mark.engines
 @pytest.mark.release
 @pytest.mark.timeout(3 * JOB_WALL_S)
