@@ -132,7 +132,7 @@ def test_example_experiments_are_valid(page):
 def test_commands_are_valid(page, tmp_path, monkeypatch):
     """`hearsay link` runs, with few packets. Of others options are checked, and settings of experiments.
 
-    test_guides.py and test_tutorial.py run the blocks of `sh`; those of `console` need what CI lacks.
+    test_guides.py and test_tutorial.py run those commands of the guides that need only this host.
     """
     (tmp_path / "runs").mkdir()  # as after a first run
     monkeypatch.chdir(tmp_path)

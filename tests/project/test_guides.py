@@ -1,101 +1,120 @@
-"""The commands and code of each page of the manual, in the order of the page, as a reader follows them.
+"""The commands and code of the README and the guides, in the order of each page, as a reader follows them.
 
-Blocks of `sh` and `python` are run. A block of `python` or `toml` whose first line is `# NAME` is written to
-that file instead. Blocks of `console` need what CI lacks; test_docs.py checks their options.
+tests/support/manual has the reader, and in not_run.py the commands that need more than this host.
 """
 
-import os
 import re
-import shlex
-import shutil
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from tests.support import ROOT
-from tests.support.fleet import NO_EXEC
-from tests.support.preloaded import HEARSAY
-from tests.support.runs import RUN_WALL_S
+from tests.support.manual import prose, shortening
+from tests.support.manual.not_run import NOT_RUN
+from tests.support.manual.pages import GUIDES, Command, File, Program, commands_of, steps_of, text_of
+from tests.support.manual.reader import Reader, is_shown
 
-FILE_NAME = re.compile(r"# ([\w./-]+\.(?:py|toml))\b")
-SHORTENED = {"run": ["--set=rounds=2"], "sweep": ["--set=rounds=2"], "link": ["--packets=20"]}
-SMALLER = {
-    ("budgets", "run"): ["--set=budget.joules=0.3"],  # even two rounds spend all of it
-    ("language", "run"): ["--set=data.max_test_samples=8", "--set=training.local_steps=2"],
-    ("scripts", "launch"): ["--set=devices=2"],
+RELEASE_WALL_S = 3600
+TABLES = {
+    "NOT_RUN": NOT_RUN,
+    "ONLY_RELEASE": shortening.ONLY_RELEASE,
+    "FURTHER_OPTIONS": shortening.FURTHER_OPTIONS,
+    "ALL_ROUNDS": shortening.ALL_ROUNDS,
+    "OWN_PLACEMENT": shortening.OWN_PLACEMENT,
+    "OTHER_NUMBERS": shortening.OTHER_NUMBERS,
+    "BEFORE": prose.BEFORE,
+    "AFTER": prose.AFTER,
 }
-"""Further options for the costliest commands, by page and command."""
-ONE_WORKER = "--set=resources.devices_per_process=64"
-"""Starting a device in its own process costs more than its two rounds, and the results are the same."""
-OWN_PROCESSES = ("components", "failures", "fleet", "install", "scripts", "speed", "tables")
-"""The pages whose subject depends on processes; their runs have as many as a reader's."""
-NO_SWEEP_FIGURE = "from unittest.mock import patch; patch('hearsay.sweeps.analysis.figure.draw').start()"
-SCRIPT = "import os, runpy, sys; sys.path.insert(0, os.getcwd()); runpy.run_path({!r}, run_name='__main__')"
 
 
-def blocks(page):
-    """Return (language, text) of the code blocks of a page."""
-    text = page.read_text(encoding="utf-8")
-    return re.findall(r"^```(sh|python|toml)\n(.+?)^```", text, re.MULTILINE | re.DOTALL)
+def runs_in_ci(page, step):
+    if isinstance(step, Command):
+        return not step.is_in(NOT_RUN, page) and not step.is_in(shortening.ONLY_RELEASE, page)
+    return isinstance(step, Program)
 
 
-def is_run(language, text):
-    return language == "sh" or (language == "python" and not FILE_NAME.match(text))
+def name_of(page):
+    return page.removesuffix(".md").removeprefix("docs/") if page != "docs/README.md" else "index"
 
 
-GUIDES = [
+IN_CI = [
     page
-    for page in sorted((ROOT / "docs").glob("*.md"))
-    if page.name != "tutorial.md" and any(is_run(*block) for block in blocks(page))  # it has its own test
+    for page in GUIDES
+    if page != "docs/tutorial.md"  # it has its own test
+    and any(runs_in_ci(page, step) for step in steps_of(text_of(page)))
 ]
-
-
-def finish(command, what):
-    _, stderr = command.communicate(timeout=RUN_WALL_S)
-    assert command.returncode == 0, f"{what}\n{stderr}"
-
-
-def run_line(page, line, commands, monkeypatch):
-    """Run a line of a shell; `hearsay` and `python` are forked, which saves the import of torch."""
-    if line.startswith("hearsay ") and not re.search(r"[|>&;$*]", line):
-        name, *words = shlex.split(line, comments=True)[1:]
-        end = words.index("--") if "--" in words else len(words)
-        short = [] if "--" in words else SHORTENED.get(name, [])  # a script decides its own rounds
-        short = [*short, *["--no-figure"] * (name in ("run", "launch", "resume"))]  # each takes seconds
-        if name in ("run", "sweep") and page.stem not in OWN_PROCESSES:
-            short.append(ONE_WORKER)
-        short += SMALLER.get((page.stem, name), [])
-        before = NO_SWEEP_FIGURE if name == "sweep" else ""
-        program = NO_EXEC if name in ("predict", "export", "generate") else HEARSAY
-        finish(commands.start(name, *words[:end], *short, *words[end:], before=before, program=program), line)
-    elif script := re.fullmatch(r"python (\w+\.py)", line):
-        finish(commands.start(program=SCRIPT.format(script[1])), line)
-    else:
-        shell = subprocess.run(["bash", "-ec", f"{line}\necho\npwd"], capture_output=True, text=True)
-        assert shell.returncode == 0, f"{line}\n{shell.stderr}"
-        monkeypatch.chdir(shell.stdout.splitlines()[-1])
 
 
 @pytest.mark.long
 @pytest.mark.processes
-@pytest.mark.parametrize("page", GUIDES, ids=lambda page: page.stem)
-def test_guide(page, tmp_path, monkeypatch, commands, forked_python):
-    for folder in ("experiments", "examples"):
-        shutil.copytree(ROOT / folder, tmp_path / folder)
-    monkeypatch.chdir(tmp_path)
-    for python in (sys.executable, forked_python):
-        monkeypatch.setenv("PATH", str(Path(python).parent), prepend=os.pathsep)
-    program = ""
-    for language, text in [*blocks(page), ("sh", "")]:
-        if named := language != "sh" and FILE_NAME.match(text):
-            Path(named[1]).write_text(text, encoding="utf-8")
-        elif language == "python":
-            program += text  # blocks in a row share their variables
-        elif language == "sh":
-            if program:
-                finish(commands.start(program=program), program)
-                program = ""
-            for line in filter(None, text.replace("\\\n", "").splitlines()):
-                run_line(page, line, commands, monkeypatch)
+@pytest.mark.parametrize("page", IN_CI, ids=name_of)
+def test_guide(page, tmp_path, commands, forked_python):
+    with Reader.open(page, tmp_path, commands, forked_python) as reader:
+        reader.follow()
+
+
+@pytest.mark.release
+@pytest.mark.processes
+@pytest.mark.timeout(RELEASE_WALL_S)
+@pytest.mark.parametrize("page", shortening.ONLY_RELEASE, ids=name_of)
+def test_guide_with_its_slow_commands(page, tmp_path, commands, forked_python):
+    with Reader.open(page, tmp_path, commands, forked_python, wall_s=RELEASE_WALL_S) as reader:
+        reader.follow(release=True)
+
+
+@pytest.mark.parametrize("name", TABLES)
+def test_each_entry_names_one_command(name):
+    """An entry that fits none is stale, and one that fits several could hide a new command."""
+    for page, parts in TABLES[name].items():
+        for part in parts:
+            lines = {command.line for command in commands_of(page) if command.has(part)}
+            assert len(lines) == 1, f"{page}: {part!r} fits {lines or 'no command'}"
+
+
+def test_replaced_texts_are_on_their_pages():
+    for page, replaced in shortening.REPLACED.items():
+        assert [old for old in replaced if old not in text_of(page)] == [], page
+
+
+def test_commands_that_are_not_run_have_a_reason_and_their_tests_exist():
+    for page, entries in NOT_RUN.items():
+        for part, (reason, *tests) in entries.items():
+            assert re.fullmatch(r"[^:]+", reason), f"{page}: {part}"
+            for file, name in (test.split("::") for test in tests):
+                assert re.search(rf"^def {name}\(", (ROOT / file).read_text(), re.MULTILINE), (
+                    f"{file}::{name}"
+                )
+
+
+def test_tuned_sweep_runs_in_ci_with_all_its_seeds_and_devices():
+    page = "docs/studies.md"
+    [tuned] = [one for one in commands_of(page) if re.match("hearsay sweep .*--tune", one.line)]
+    assert runs_in_ci(page, tuned)
+    assert shortening.shortened(page, tuned.line) == tuned.line
+    assert shortening.options_of(page, tuned, tuned.line.split()[1:]) == ["--set=rounds=2"]
+
+
+def test_steps_of_a_page():
+    blocks = [
+        ("python", "a = 1"),
+        ("toml", "# a.toml\nb = 2"),
+        ("toml", "fragment = true"),
+        ("python", "a += 1"),
+        ("console", "$ first \\\n    --option\n...\nshown\n$ second"),
+        ("text", "$ output"),
+        ("sh", "third"),
+    ]
+    assert steps_of("".join(f"```{language}\n{text}\n```\n\n" for language, text in blocks)) == [
+        File("a.toml", "# a.toml\nb = 2\n"),
+        Program("a = 1\na += 1\n"),
+        Command("console", "first --option", ("...", "shown")),
+        Command("console", "second"),
+        Command("sh", "third"),
+    ]
+
+
+def test_output_is_compared_with_the_page():
+    assert is_shown(("...", "3 rows"), "first\n3 rows\n")
+    assert not is_shown(("3 rows",), "first\n3 rows\n")
+    assert not is_shown(("3 rows",), "14 rows\n")
+    assert is_shown(("3 rows",), "14 rows\n", other_numbers=True)
+    assert not is_shown(("3 rows",), "14 columns\n", other_numbers=True)
