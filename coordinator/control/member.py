@@ -43,8 +43,8 @@ _MISSING = (State.LOST, State.DISMISSED, State.LOADING)
 class Member:
     """One device, as the coordinator knows it.
 
-    Only its methods change `state` and the fields after it. They raise RuntimeError in a state that does
-    not allow the transition, which is a defect of the caller.
+    Only its methods change `state` and the fields after it. A transition that the state does not allow
+    raises RuntimeError, since it is a defect of the caller.
     """
 
     device: int

@@ -44,7 +44,7 @@ class Readmission:
         messages = []
         if member.state is State.CANDIDATE:
             member = self.run.members.of(member.device)
-            if member.done or self.run.failure:
+            if member.done or self.run.failure:  # then the site cannot be lost, and so not be replaced
                 return self.reception.drop_candidate(member.device, Stop(failure=ENDED))
             messages = self.reception.promote(member, now_s, is_gathering=False)
         return messages + self._admit(member, message, now_s) + self.admit_waiting(now_s)

@@ -20,7 +20,7 @@ def restore_members_(members: Members, run: History, now_s: float) -> None:
         member.incarnation = run.incarnations[device]
         members.connect(member, device.to_bytes(DEVICE_ID_BYTES), member.pid, member.host)
         member.spent_j, member.rounds = joules.total, totals.last_round + 1
-        if device in lost:  # if it has also finished, that was before a resume
+        if device in lost:
             member.lose(lost[device])
         elif device in left or device in run.finished:
             member.finish(left.get(device, ""))
