@@ -100,11 +100,14 @@ OWN_PLACEMENT = {
 }
 """Commands on other pages that do without ONE_WORKER."""
 
-ONE_SEED = """\
+SHORT_PAPER = """\
 from dataclasses import replace
 from hearsay.papers.paper import Paper
+def shortened(comparison):
+    arms = tuple(replace(arm, settings={**arm.settings, "rounds": 10}) for arm in comparison.arms)
+    return replace(comparison, arms=arms, seeds=comparison.seeds[:1])
 def comparisons(paper, usual=Paper.comparisons, **options):
-    return tuple(replace(one, seeds=one.seeds[:1]) for one in usual(paper, **options))
+    return tuple(map(shortened, usual(paper, **options)))
 Paper.comparisons = comparisons
 """
 
@@ -131,4 +134,4 @@ def patch_of(words):
     """Return the code that shortens a `hearsay` command where it has no option for that."""
     if words[0] == "sweep":
         return "from unittest.mock import patch; patch('hearsay.sweeps.analysis.figure.draw').start()"
-    return ONE_SEED if words[0] == "reproduce" and "--quick" not in words else ""
+    return SHORT_PAPER if words[0] == "reproduce" and "--quick" not in words else ""
