@@ -160,7 +160,7 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
         trainer=_create_trainer(welcome, model, data.share, task, private),
         personal=PersonalModels(welcome, model, data.share, task, data.schema) if has_verdict else None,
         flops_per_sample=flops_per_sample,
-        warnings=warnings,
+        warnings=(*data.share.warnings, *warnings),
         needs_parameters=needs_parameters,
     )
 

@@ -4,7 +4,8 @@ Every split is complete and disjoint, and a pure function of its arguments. BadI
 be met; only a base station is left empty.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from typing import TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -13,13 +14,14 @@ from protocol.components.loader import call, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import Data
-from protocol.host.notes import warn
 from protocol.random_streams import Purpose, stream
 from protocol.redraws import passes, usable_seed
 
 Indices = npt.NDArray[np.int64]
 Labels = npt.NDArray[np.int64 | np.float32]
+Drawn = TypeVar("Drawn")
 _MAX_DRAWS = 1000
+_FEW_DEVICES = 3
 
 
 class _SmallDevice(BadInput):
@@ -34,28 +36,38 @@ def partition(
     seed: int,
     groups: Indices | None = None,
     num_empty: int = 0,
+    tell: Callable[[str], None] | None = None,
 ) -> list[Indices]:
     """Return the sorted sample indices of each device; together they cover labels, shape (num_samples, ...).
 
     groups: group of each sample, counted from 0; None if the data set has none.
     num_empty: the first so many devices are servers without data.
+    tell: gets a warning if the first draw leaves a device too few samples, and is therefore repeated.
     """
     num_devices -= num_empty
     check_num_samples(len(labels), num_devices, data)
+    parts, is_redrawn = _usable_draw(
+        lambda one: _drawn(labels, num_devices, data, one, groups, num_empty), seed
+    )
+    if is_redrawn and tell:
+        tell(f"data.partition = {short(data.partition)}: {too_few_samples(data, seed)}, so it is drawn again")
+    return parts
 
-    def draw(seed: int) -> list[Indices]:
-        return _drawn(labels, num_devices, data, seed, groups, num_empty)
 
+def too_few_samples(data: Data, seed: int) -> str:
+    """Return the reason for which the draw of a seed is repeated."""
+    least = data.min_samples_per_device
+    return f"the draw of seed {seed} gives a device fewer than data.min_samples_per_device = {least} samples"
+
+
+def _usable_draw(draw: Callable[[int], Drawn], seed: int) -> tuple[Drawn, bool]:
+    """Return the draw of a seed, or of another if it leaves a device too few samples, and whether it did."""
     try:
-        return draw(seed)
+        return draw(seed), False
     except _SmallDevice:
         if (other := usable_seed(seed, passes(draw))) == seed:
             raise
-    warn(
-        f"data.partition = {short(data.partition)}: seed {seed} leaves a device fewer than "
-        f"data.min_samples_per_device = {data.min_samples_per_device}, so the partition is drawn again"
-    )
-    return draw(other)
+    return draw(other), True
 
 
 def _drawn(
@@ -99,16 +111,12 @@ def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
         )
 
 
-def may_suffice(groups: npt.NDArray[np.generic], num_devices: int, data: Data) -> bool:
-    """Return False if no seed can partition the samples of these groups; groups: that of each sample."""
+def can_partition(groups: Indices, num_devices: int, data: Data, seed: int) -> bool:
+    """Return whether the number of samples and the sizes of their groups allow the first draw of a seed."""
     if len(groups) < num_devices * data.min_samples_per_device:
         return False
-    if data.partition != "groups":
-        return True
-    sizes = np.unique(groups, return_counts=True)[1]
-    if len(sizes) == num_devices:
-        return bool(sizes.min() >= data.min_samples_per_device)
-    return len(sizes) > num_devices
+    deal = passes(lambda one: _by_group(groups, num_devices, data, stream(one, Purpose.PARTITION)))
+    return data.partition != "groups" or deal(seed)
 
 
 def check_split(num_samples: int | None, num_devices: int, data: Data, *, seed: int) -> None:
@@ -117,7 +125,8 @@ def check_split(num_samples: int | None, num_devices: int, data: Data, *, seed: 
         return
     check_num_samples(num_samples, num_devices, data)
     if data.partition == "quantity":
-        _share_ends([np.arange(num_samples)], num_devices, data, stream(seed, Purpose.PARTITION))
+        rows = [np.arange(num_samples)]
+        _usable_draw(lambda one: _share_ends(rows, num_devices, data, stream(one, Purpose.PARTITION)), seed)
 
 
 def _shards(labels: Labels, num_devices: int, data: Data, rng: np.random.Generator) -> list[Indices]:
@@ -216,14 +225,19 @@ def _share_ends(groups: list[Indices], num_devices: int, data: Data, rng: np.ran
     """Draw the end of each device's share of each group, shape (num_groups, num_devices)."""
     sizes = np.array([len(group) for group in groups])[:, np.newaxis]
     best = 0
+    fewest_small = num_devices
     for _ in range(_MAX_DRAWS):
         shares = rng.dirichlet(np.full(num_devices, data.dirichlet_alpha), len(groups))
         ends: Indices = np.rint(np.cumsum(shares, axis=1) * sizes).astype(np.int64)
-        smallest = int(np.diff(ends, prepend=0, axis=1).sum(axis=0).min())
-        if smallest >= data.min_samples_per_device:
+        held = np.diff(ends, prepend=0, axis=1).sum(axis=0)
+        num_small = int(np.count_nonzero(held < data.min_samples_per_device))
+        if not num_small:
             return ends
-        best = max(best, smallest)
-    raise BadInput(
+        best = max(best, int(held.min()))
+        fewest_small = min(fewest_small, num_small)
+    # Trying other seeds takes a hundred times as long, and is hopeless unless this one has come close.
+    fault = _SmallDevice if fewest_small <= min(_FEW_DEVICES, num_devices // 2) else BadInput
+    raise fault(
         f"data.dirichlet_alpha = {data.dirichlet_alpha:g}: in {_MAX_DRAWS} draws over {num_devices} devices "
         f"the smallest partition never exceeded {best} samples; raise it, or lower "
         f"data.min_samples_per_device (now {data.min_samples_per_device})"

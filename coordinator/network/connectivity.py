@@ -16,8 +16,11 @@ from protocol.experiment.sections.graph import Graph
 _NUM_NAMED = 8
 
 
-def check_connected(network: "nx.Graph[int]", graph: Graph, names: Sequence[str]) -> None:
-    """Raise BadInput unless every device can be reached from every other; names: those in a trace."""
+def check_connected(network: "nx.Graph[int]", graph: Graph, names: Sequence[str], *, is_random: bool) -> None:
+    """Raise BadInput unless every device can be reached from every other.
+
+    names: those of the devices in a trace. is_random: whether other seeds were tried, and rarely did better.
+    """
     # The largest component counts as the network; of equal ones, the one with the lowest device number.
     parts = sorted(nx.connected_components(network), key=lambda part: (-len(part), min(part)))
     if len(parts) == 1:
@@ -25,9 +28,11 @@ def check_connected(network: "nx.Graph[int]", graph: Graph, names: Sequence[str]
     cut_off = sorted(set(network) - parts[0])
     named = ", ".join(repr(names[device][:40]) if names else str(device) for device in cut_off[:_NUM_NAMED])
     more = f" and {len(cut_off) - _NUM_NAMED} more" if len(cut_off) > _NUM_NAMED else ""
+    why = ", and these settings rarely give a connected one" if is_random else ""
     raise BadInput(
-        f"graph.kind = {short(graph.kind)}: the graph has {len(parts)} components; cut off from the largest: "
-        f"{'device' if len(cut_off) == 1 else 'devices'} {named}{more}; {_what_would_connect(network, graph)}"
+        f"graph.kind = {short(graph.kind)}: the graph has {len(parts)} components{why}; cut off from the "
+        f"largest: {'device' if len(cut_off) == 1 else 'devices'} {named}{more}; "
+        f"{_what_would_connect(network, graph)}"
     )
 
 

@@ -31,6 +31,7 @@ DeviceGraph: TypeAlias = "nx.Graph[int]"
 
 # About every other random regular graph meets the Ramanujan bound.
 _MAX_DRAWS = 100
+_RANDOM_EDGES = ("erdos_renyi", "watts_strogatz")
 _GIVEN = "given"
 _REPAIR = "repair"
 
@@ -92,20 +93,33 @@ def build(
 
     splits: whether the given weights that a device sends sum to 1, instead of those that it receives.
     """
-
-    def positions_m(seed: int) -> Floats:
-        if measured and measured.replay and measured.replay.waypoints:
-            return Tracks(measured.replay, num_devices).places_m(0)
-        return first_places_m(graph.area_m, num_devices, seed)
-
+    positions_m = partial(_positions_m, graph, num_devices, measured)
     if measured and graph.kind == "trace":
         network = placed(positions_m(seed), measured.edges)
     else:
         network = _drawn(graph, positions_m(seed), seed, splits=splits)
     if not nx.is_connected(network):
         network = _repaired(network, graph, positions_m, seed, splits=splits)
-    check_connected(network, graph, measured.names if measured else ())
+    names = measured.names if measured else ()
+    check_connected(network, graph, names, is_random=not (graph.is_custom or names) and is_random(graph))
     return network
+
+
+def is_random(graph: Graph) -> bool:
+    """Return whether connectivity and degrees of a fixed graph can depend on the seed."""
+    return graph.kind in ("geometric", *_RANDOM_EDGES) or takes(graph, "seed", "positions_m")
+
+
+def first_draw(experiment: Experiment, seed: int) -> DeviceGraph:
+    """Return the fixed gossip graph that a seed draws, before any repair; raises BadInput."""
+    positions_m = _positions_m(experiment.graph, experiment.devices, measured_of(experiment), seed)
+    return _drawn(experiment.graph, positions_m, seed, splits=splits_weights(experiment))
+
+
+def _positions_m(graph: Graph, num_devices: int, measured: MeasuredNetwork | None, seed: int) -> Floats:
+    if measured and measured.replay and measured.replay.waypoints:
+        return Tracks(measured.replay, num_devices).places_m(0)
+    return first_places_m(graph.area_m, num_devices, seed)
 
 
 def _drawn(graph: Graph, positions_m: Floats, seed: int, *, splits: bool) -> DeviceGraph:
@@ -127,14 +141,16 @@ def _repaired(
     Random edges are drawn again, and edges that follow from the positions get the shortest further links.
     The positions stay, since runs with other graphs and methods are compared on the same seed.
     """
-    has_random_edges = graph.kind in ("erdos_renyi", "watts_strogatz") or takes(graph, "seed")
-    follows_positions = graph.kind == "geometric" or takes(graph, "positions_m")
+    has_random_edges = graph.kind in _RANDOM_EDGES or takes(graph, "seed")
     own_m = positions_m(seed)
 
     def connects(places_m: Floats, other_seed: int) -> bool:
-        return nx.is_connected(_drawn(graph, places_m, other_seed, splits=splits))
+        try:
+            return nx.is_connected(_drawn(graph, places_m, other_seed, splits=splits))
+        except BadInput:  # the message should be about the user's own seed
+            return False
 
-    if not (has_random_edges or follows_positions) or are_rare(lambda one: connects(positions_m(one), one)):
+    if not is_random(graph) or are_rare(lambda one: connects(positions_m(one), one)):
         return network
     fault = f"graph.kind = {short(graph.kind)}: the graph of seed {seed} is not connected"
     if has_random_edges and (other := redraw_seed(seed, partial(connects, own_m))) is not None:

@@ -141,8 +141,8 @@ def exchange_costs(experiment: Experiment, cost: Cost, local_steps: Sequence[int
 def _check_budgets(experiment: Experiment, costs: Sequence[ExchangeCost]) -> None:
     """Raise BadInput if a device cannot pay one round, unless only this seed has drawn such a device.
 
-    Then the device leaves like any other whose budget is spent. No run survives that of a server, or of a
-    device from which a fitted rule would take the number of rounds.
+    Such a device leaves like any other whose budget is spent. Servers must always be able to pay, since the
+    run ends with them. So must all devices under a fitted rule, where the poorest can limit the rounds.
     """
     num_needed = experiment.devices if experiment.training.is_fitted else experiment.aggregation.num_servers
     for device, hardware in enumerate(fleet(experiment)[:num_needed]):

@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, Dataset, IterableDataset, Subset
 from node.script.shard_record import Position, shard_record
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
-from protocol.host.notes import note
+from protocol.host.notes import note, warn
 from protocol.partition import Indices, partition
 
 
@@ -92,7 +92,7 @@ class Selection:
         if data == Data():  # the samples may be a few files
             data = Data(min_samples_per_device=1)
         shard_record().has_partitioned |= data.partition != "iid"
-        parts = partition(classes, sharding.devices, data, seed=sharding.seed, groups=groups)
+        parts = partition(classes, sharding.devices, data, seed=sharding.seed, groups=groups, tell=warn)
         own = parts[device]
         if self.equal:  # parts may be sorted by class, so the repeated samples are spread evenly
             size = max(map(len, parts))

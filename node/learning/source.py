@@ -130,6 +130,8 @@ class Share:
     """The same for the test samples."""
     all_rows: SampleSource | None = None
     """For final rounds: the training samples together with those that were held out."""
+    warnings: tuple[str, ...] = ()
+    """Which draws of the seed were repeated; all devices with the same data have the same."""
 
     def on(self, processor: torch.device) -> "Share":
         """Return the share with its batches on a processor."""

@@ -143,6 +143,9 @@ def test_record_follows_markers_and_parameters(root):
     assert recorded(root) == ["forks", "long", "smoke"]
     assert [entry.marker for entry in read_record(root).values()] == ["-", "release", "smoke"]
     assert "The tests of CI take 18 s, and smoke tests 9 s." in output
+    assert "unrecorded" not in output
+    (root / RECORD).unlink()
+    assert f'make test-durations FILES="{FILE}"' in run(root, sys.executable, "-m", "tests.tools.durations")
 
 
 @pytest.mark.processes

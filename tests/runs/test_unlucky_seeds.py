@@ -9,6 +9,12 @@ from protocol.experiment.files.toml_file import load
 from protocol.radio.hardware import fleet
 
 RANGE = "budget.joules={low=1e-9, high=0.5}"
+SPLIT = """
+import numpy as np
+
+def split(labels, num_devices, seed):
+    return np.array_split(np.arange(num_devices if seed == 7 else len(labels)), num_devices)
+"""
 
 
 @pytest.mark.processes
@@ -28,6 +34,20 @@ def test_tuned_sweep_of_a_new_project(commands, tmp_path):
     assert any("seed 100000" in line for line in repairs)
     assert [done.stderr.count(line) for line in repairs] == [1] * len(repairs)
     assert all(one["graph_repair"] in ("", *one["warnings"]) for one in summaries.values())
+
+
+@pytest.mark.processes
+def test_redrawn_partition_gets_one_line(commands, small, tmp_path):
+    (tmp_path / "lab.py").write_text(SPLIT)
+    settings = ("--set", "data.partition=lab:split", "--set", "resources.devices_per_process=2")
+    plan = commands.run("plan", small, *settings, "--set", "seed=7")
+    run = commands.run(
+        "run", small, *settings, "--set", "seed=7", "--json", "--no-figure", "--out", tmp_path / "a"
+    )
+    assert run.returncode == 0, run.stderr
+    [line] = (line for line in json.loads(run.stdout)["warnings"] if "drawn again" in line)
+    assert line.startswith("data.partition = lab:split: the draw of seed 7 ")
+    assert run.stderr.count(line) == " ".join((plan.stdout + plan.stderr).split()).count(line) == 1
 
 
 def poorest(small, seed):

@@ -164,13 +164,17 @@ def wall_s_of_smoke(record: dict[str, Entry]) -> float:
 
 
 class Collector:
-    """A pytest plugin that notes the marker of every test."""
+    """A pytest plugin that notes the marker of every test, and the tests that CI needs in the record."""
 
     def __init__(self) -> None:
         self.markers: dict[str, str] = {}
+        self.needed: set[str] = set()
 
-    def pytest_itemcollected(self, item: pytest.Item) -> None:
-        self.markers[recorded_name(item.nodeid)] = marker_of(item)
+    def pytest_itemcollected(self, item: pytest.Function) -> None:
+        name = recorded_name(item.nodeid)
+        self.markers[name] = marker_of(item)
+        if must_be_recorded(item) and self.markers[name] != "release":
+            self.needed.add(name)
 
 
 def main() -> None:
@@ -191,6 +195,8 @@ def main() -> None:
     in_ci_s = wall_s_in_ci(record)
     smoke_s = wall_s_of_smoke(record)
     sys.stdout.write(f"The tests of CI take {in_ci_s:,.0f} s, and smoke tests {smoke_s:.0f} s.\n")
+    if files := " ".join(sorted({file_of(name) for name in collector.needed - record.keys()})):
+        sys.stdout.write(f'CI will fail unrecorded slow tests; run make test-durations FILES="{files}"\n')
 
 
 if __name__ == "__main__":

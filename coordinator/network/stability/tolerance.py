@@ -1,9 +1,8 @@
 """Whether the graph gives a robust rule enough honest neighbours."""
 
 from collections.abc import Iterator, Sequence
-from functools import partial
 
-from coordinator.network.graphs import DeviceGraph, graph_of
+from coordinator.network.graphs import DeviceGraph, first_draw, is_random
 from protocol.errors import BadInput
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
@@ -28,7 +27,7 @@ def check_tolerance(experiment: Experiment, graph: DeviceGraph) -> None:
             f"{min(nums_chosen(experiment))} devices; raise aggregation.participation or devices"
         )
     most = _most_neighbours(experiment, graph)
-    if 0 < most < _needed(experiment) and (experiment.links_change or are_rare(partial(_mixes, experiment))):
+    if 0 < most < _needed(experiment) and not _is_unlucky(experiment):
         raise BadInput(
             f"{_setting(experiment)}: needs {_needed(experiment)} neighbours, and no honest device has more "
             f"than {most}; {DENSER}"
@@ -39,13 +38,13 @@ def _most_neighbours(experiment: Experiment, graph: DeviceGraph) -> int:
     return max(map(len, _honest_devices(experiment, graph).values()), default=0)
 
 
-def _mixes(experiment: Experiment, seed: int) -> bool:
-    """Return whether some honest device has enough neighbours in the graph of another seed."""
-    other = experiment.model_copy(update={"seed": seed})
-    try:
-        return _most_neighbours(other, graph_of(other)) >= _needed(other)
-    except BadInput:
-        return False
+def _is_unlucky(experiment: Experiment) -> bool:
+    """Return whether other seeds often draw a graph in which some honest device has enough neighbours."""
+
+    def has_enough(seed: int) -> bool:
+        return _most_neighbours(experiment, first_draw(experiment, seed)) >= _needed(experiment)
+
+    return not experiment.links_change and is_random(experiment.graph) and not are_rare(has_enough)
 
 
 def tolerance_warnings(experiment: Experiment, graph: DeviceGraph) -> Iterator[str]:

@@ -65,14 +65,15 @@ from protocol.experiment.evaluation import reads_only_test_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners
 from protocol.experiment.sections.learning import Data, Model
-from protocol.partition import Indices, Labels, partition
+from protocol.host.notes import warn
+from protocol.partition import Indices, Labels, partition, too_few_samples
 from protocol.stored.evaluated_run import evaluated_data
 from protocol.stored.fixed_schema import as_declared, fixed_schema
 
 _opening = Lock()
 """Threads of one process open the same data once."""
-_Prepared: TypeAlias = tuple[Reader, Callable[[], SampleSource], list[Indices]]
-"""Encoded training samples, a function that returns the test set, and each device's indices."""
+_Prepared: TypeAlias = tuple[Reader, Callable[[], SampleSource], list[Indices], tuple[str, ...]]
+"""Encoded training samples, a function that returns the test set, each device's indices, and any warnings."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -97,12 +98,14 @@ class DeviceData:
         """
         experiment, training = self.experiment, learners(self.experiment)
         prepare = DeviceData._prepare
-        samples, test, parts = prepare(self, schema) if self.summary.is_local else once(prepare, self, schema)
+        prepared = prepare(self, schema) if self.summary.is_local else once(prepare, self, schema)
+        samples, test, parts, of_partition = prepared
+        warnings = list(of_partition)
         mine = self.rows.train
         if not self.summary.is_local:
             mine = mine[parts[max(self.device, training.start)]]
         weighted = experiment.training.device_weights == "samples" and experiment.aggregation.kind != "none"
-        is_held_out = self._held_out_for_validation(mine, parts)
+        is_held_out = self._held_out_for_validation(mine, parts, warnings.append)
         scaling = schema.label_scaling if experiment.scales_labels else ()
         validation_groups = test_groups = None
         if experiment.has_verdict:
@@ -124,6 +127,7 @@ class DeviceData:
             all_rows=self._source(samples, self._all_rows(mine), schema)
             if experiment.has_final_rounds
             else None,
+            warnings=tuple(warnings),
         )
 
     def _all_rows(self, mine: Indices) -> Indices:
@@ -138,10 +142,13 @@ class DeviceData:
         training = learners(self.experiment)
         return np.union1d(mine, self.rows.test[max(self.device - training.start, 0) :: len(training)])
 
-    def _held_out_for_validation(self, mine: Indices, parts: Sequence[Indices] = ()) -> Array:
+    def _held_out_for_validation(
+        self, mine: Indices, parts: Sequence[Indices] = (), tell: Callable[[str], None] = warn
+    ) -> Array:
         """Mark the validation samples among the rows of this device; raises BadInput if none would train.
 
         parts: as `parts` returns them, so that no other device is left without training rows either.
+        tell: gets a warning if the marks are drawn again for that.
         """
         experiment = self.experiment
         if not experiment.validation.is_on or self.device not in learners(experiment):
@@ -154,7 +161,7 @@ class DeviceData:
         if by == "time" or experiment.data.min_groups > 1:
             marks = np.isin(mine, self.rows.train[mark(self.rows.train)])
             return mark(mine) if marks.all() else marks
-        held_out = usable_validation_marks(self.found, self.rows.train, parts, experiment)
+        held_out = usable_validation_marks(self.found, self.rows.train, parts, experiment, tell)
         marks = np.isin(mine, self.rows.train[held_out])
         if marks.all():
             raise BadInput(
@@ -172,16 +179,19 @@ class DeviceData:
 
     def _prepare(self, schema: Schema) -> _Prepared:
         """Do the part of `share` that is the same for all devices with these data."""
-        found, parts = self._found(schema), self.parts(schema)
+        warnings: list[str] = []
+        found = self._found(schema)
+        parts = self.parts(schema, warnings.append)
         samples = found.samples.encoded(schema.columns)
         reader = samples if found.test is None else found.test.encoded(schema.columns)
         test = partial(self._source, reader, self.rows.test, schema)
         if current_turn() and not self.summary.is_local and not decoded(reader, schema.pixels).is_lazy:
-            return samples, partial(SharedSource, SharedSamples(test, len(self.rows.test))), parts
-        return samples, test, parts
+            shared = partial(SharedSource, SharedSamples(test, len(self.rows.test)))
+            return samples, shared, parts, tuple(warnings)
+        return samples, test, parts, tuple(warnings)
 
-    def parts(self, schema: Schema) -> list[Indices]:
-        """Return for each device that uses these data its indices among the training samples."""
+    def parts(self, schema: Schema, tell: Callable[[str], None] | None = None) -> list[Indices]:
+        """Return for each device that uses these data its training indices; tell: as in `partition`."""
         experiment, data, num_train = self.experiment, self.experiment.data, len(self.rows.train)
         if self.summary.is_local:
             return [np.arange(self.summary.num_train)]
@@ -198,7 +208,13 @@ class DeviceData:
             )
         groups, num_empty = self.rows.groups, experiment.aggregation.num_base_stations
         return partition(
-            labels, experiment.devices, data, seed=experiment.seed, groups=groups, num_empty=num_empty
+            labels,
+            experiment.devices,
+            data,
+            seed=experiment.seed,
+            groups=groups,
+            num_empty=num_empty,
+            tell=tell,
         )
 
     def classes(self, schema: Schema) -> Labels | None:
@@ -416,10 +432,8 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     seed = usable_split_seed(found, rows, draw, data, seed=request.seed, num_learners=request.num_learners)
     if seed != request.seed:
         rows = draw(seed)
-        redrawn.append(
-            f"{whose or file or 'data'}: the test set of seed {request.seed} leaves a device fewer than "
-            f"data.min_samples_per_device = {data.min_samples_per_device}, so it is drawn again"
-        )
+        reason = too_few_samples(data, request.seed)
+        redrawn.append(f"the test set of {whose or file or 'the data'}: {reason}, so it is drawn again")
     if site is not None and not request.is_test_only and len(rows.train) < data.min_samples_per_device:
         raise BadInput(
             f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "

@@ -3,6 +3,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Literal, TypeAlias
 
 import numpy as np
@@ -12,10 +13,9 @@ from protocol.data.spelling import shown, value_key
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data
-from protocol.host.notes import warn
-from protocol.partition import Indices, may_suffice
+from protocol.partition import Indices, can_partition
 from protocol.random_streams import Purpose, stream
-from protocol.redraws import usable_seed
+from protocol.redraws import are_rare, usable_seed
 
 Unit: TypeAlias = Literal["samples", "groups", "time"]
 MIN_CLASS_ROWS = 10
@@ -96,13 +96,17 @@ def usable_split_seed(
     0, the seed stays.
     """
 
-    def suffices(groups: Array | None) -> bool:
+    def suffices(groups: Indices | None, partition_seed: int) -> bool:
         # Without groups, every seed gives the same number of rows.
-        return groups is None or may_suffice(groups, num_learners, data)
+        return groups is None or can_partition(groups, num_learners, data, partition_seed)
 
-    if not num_learners or suffices(first.groups) or not suffices(found.groups):
+    if not num_learners or found.groups is None or suffices(first.groups, seed):
         return seed
-    return usable_seed(seed, lambda one: suffices(draw(one).groups))
+    if not are_rare(partial(suffices, first.groups)):  # another partition will do, with the same test set
+        return seed
+    if are_rare(partial(suffices, _numbered(found.groups))):  # even all rows are too few, so spare the trials
+        return seed
+    return usable_seed(seed, lambda one: suffices(draw(one).groups, one))
 
 
 def _units(found: Found, data: Data, site: str, num_devices: int) -> tuple[Unit, Unit, tuple[str, ...]]:
@@ -210,11 +214,11 @@ def validation_marks(
 
 
 def usable_validation_marks(
-    found: Found, rows: Indices, parts: Sequence[Indices], experiment: Experiment
+    found: Found, rows: Indices, parts: Sequence[Indices], experiment: Experiment, tell: Callable[[str], None]
 ) -> Array:
     """Mark whole groups for validation, and draw them again if they hold all rows of a device.
 
-    parts: the indices among `rows` of each device.
+    parts: the indices among `rows` of each device. tell: gets a warning of a repeated draw.
     """
 
     def draw(seed: int) -> Array:
@@ -227,7 +231,7 @@ def usable_validation_marks(
     first = draw(seed)
     if leaves_rows(first) or (other := usable_seed(seed, lambda one: leaves_rows(draw(one)))) == seed:
         return first
-    warn(f"validation.fraction: seed {seed} holds out all groups of a device, so the groups are drawn again")
+    tell(f"validation.fraction: the draw of seed {seed} holds out all rows of a device, so it is drawn again")
     return draw(other)
 
 

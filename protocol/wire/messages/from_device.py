@@ -140,7 +140,7 @@ class Ready(Message):
     flops_per_sample: Flops = 0.0
     """Of device 0: operations of a local step per sample; 0: not counted."""
     warnings: tuple[str, ...] = ()
-    """Of device 0: results of custom components that the run does not use."""
+    """Repeated draws of the data, and of device 0, results of custom components that the run does not use."""
     needs_parameters: bool = False
     """Whether the device has no model of `model.start_from`, and must get that of a neighbour."""
     stored: StoredRounds | None = None

@@ -149,8 +149,9 @@ def test_custom_graphs_are_repaired(initial, function, repair):
     ids=lambda settings: settings[0],
 )
 def test_refused_if_connected_graphs_are_rare_or_weights_are_given(initial, settings):
-    with pytest.raises(BadInput, match=r"the graph has \d components"):
+    with pytest.raises(BadInput, match=r"the graph has \d components") as refusal:
         lay_out(initial("method=dpsgd", *settings))
+    assert ("rarely give a connected one" in str(refusal.value)) == ("lab:" not in settings[0])
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,7 @@ from node.workloads.data.datasets import forget_data, open_all
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.sections.learning import Data
-from protocol.host.notes import take_warnings
-from protocol.partition import partition
+from protocol.partition import check_split, partition
 from protocol.random_streams import Purpose, stream
 
 SEEDS = range(12)
@@ -19,12 +18,6 @@ def uneven(labels, num_devices, seed):
     owner = np.random.RandomState(seed).randint(num_devices, size=len(labels))
     return [np.flatnonzero(owner == device) for device in range(num_devices)]
 """
-
-
-@pytest.fixture(autouse=True)
-def no_earlier_warnings():
-    while take_warnings():
-        pass
 
 
 @pytest.fixture
@@ -46,8 +39,7 @@ def grouped(tmp_path):
 def shares(experiment, seed):
     """Return the data of device 0, their schema, and the warnings of opening them and taking its share."""
     [first, *_], schema = open_all(experiment.model_copy(update={"seed": seed}), "classes")
-    first.share(schema)
-    warnings = (*schema.warnings, *take_warnings())
+    warnings = (*schema.warnings, *first.share(schema).warnings)
     return first, schema, [line for line in warnings if "drawn again" in line]
 
 
@@ -57,11 +49,31 @@ def test_groups_are_dealt_again():
     data = Data(partition="groups", min_samples_per_device=25)
     redrawn = []
     for seed in SEEDS:
-        parts = partition(np.zeros(50, np.int64), 2, data, seed=seed, groups=groups)
+        lines = []
+        parts = partition(np.zeros(50, np.int64), 2, data, seed=seed, groups=groups, tell=lines.append)
         assert list(map(len, parts)) == [25, 25]
         assert sorted(np.concatenate(parts)) == list(range(50))
-        redrawn.append(len(take_warnings()))
+        redrawn.append(len(lines))
     assert set(redrawn) == {0, 1}
+
+
+@pytest.mark.parametrize(("kind", "alpha"), [("dirichlet", 0.2), ("quantity", 0.3)])
+def test_dirichlet_shares_are_drawn_again(monkeypatch, kind, alpha):
+    monkeypatch.setattr("protocol.partition._MAX_DRAWS", 3)
+    data = Data(partition=kind, dirichlet_alpha=alpha)
+    redrawn = set()
+    for seed in SEEDS:
+        check_split(200, 4, data, seed=seed)
+        lines = []
+        assert min(map(len, partition(np.arange(200) % 2, 4, data, seed=seed, tell=lines.append))) >= 8
+        redrawn.add(len(lines))
+    assert redrawn == {0, 1}
+
+
+def test_hopeless_dirichlet_shares_are_refused_without_trials(monkeypatch):
+    monkeypatch.delattr("protocol.partition.usable_seed")
+    with pytest.raises(BadInput, match="in 1000 draws over 50 devices"):
+        partition(np.arange(1000) % 2, 50, Data(partition="dirichlet", dirichlet_alpha=0.01), seed=1)
 
 
 def test_custom_partition_is_called_with_another_seed(tmp_path):
@@ -69,12 +81,13 @@ def test_custom_partition_is_called_with_another_seed(tmp_path):
     data = Data(partition=f"{tmp_path}/lab.py:uneven")
     redrawn = set()
     for seed in SEEDS:
-        parts = partition(np.zeros(40, np.int64), 4, data, seed=seed)
+        lines = []
+        parts = partition(np.zeros(40, np.int64), 4, data, seed=seed, tell=lines.append)
         owner = np.random.RandomState(seed).randint(4, size=40)
         is_usable = np.bincount(owner).min() >= 8
         assert min(map(len, parts)) >= 8
         assert np.array_equal(parts[0], np.flatnonzero(owner == 0)) == is_usable
-        assert len(take_warnings()) == (not is_usable)
+        assert len(lines) == (not is_usable)
         redrawn.add(not is_usable)
     assert redrawn == {False, True}
     with pytest.raises(BadInput, match=r"below data\.min_samples_per_device = 8"):
@@ -93,6 +106,18 @@ def test_test_set_is_drawn_again_only_if_a_group_gets_too_small(grouped):
         assert len(lines) == (not is_usable)
         redrawn.add(not is_usable)
     assert redrawn == {False, True}
+
+
+@pytest.mark.parametrize(
+    ("sizes", "test_by"),
+    [([5, 5, 45, 45], "samples"), ([3, 3, 40, 40, 40], "groups")],
+    ids=["rows", "groups"],
+)
+def test_test_set_is_drawn_again_if_no_partition_of_its_groups_works(grouped, sizes, test_by):
+    experiment = grouped(sizes, "devices=3", "data.partition=groups", f"data.test_by={test_by}")
+    results = [shares(experiment, seed) for seed in SEEDS]
+    assert all(min(map(len, opened.parts(schema))) >= 8 for opened, schema, _ in results)
+    assert any("the test set" in line for _, _, lines in results for line in lines)
 
 
 def test_test_groups_of_a_site_are_drawn_again(grouped):
