@@ -2,20 +2,25 @@
 
 ONLY_RELEASE = {
     "docs/bench.md": [
+        "--quick -- python",
         "network.toml --method",
+        "--link",
         "--radio ideal --method",
         "--out runs/before",
         "--out runs/after",
         "compare",
     ],
+    "docs/budgets.md": ["init split", "sweep split"],
     "docs/encoders.md": ["all-MiniLM", "dinov2"],
     "docs/language.md": ["init r1", "run r1/", "generate runs/r1"],
     "docs/migrating.md": ["distilgpt2"],
     "docs/papers.md": ["reproduce p2"],
     "docs/radio.md": ["two-bits two-bits", "sweep two-bits"],
     "docs/run-folder.md": ["jq -c"],  # CI does not install jq
-    "docs/scripts.md": ["torchrun", "report runs/RUN_ID"],
+    "docs/scripts.md": ["resume runs/NAME", "--out runs/job", "torchrun", "report runs/RUN_ID"],
     "docs/slow-links.md": ["hearsay invite", "hearsay run", "hearsay join", "hearsay export"],
+    "docs/studies.md": ["init quick", "sweep quick/", "plot runs/correction"],
+    "docs/troubleshooting.md": ["hearsay doctor"],
     "docs/papers/adaptive-dfl.md": ["--out runs/p1", "--only budgets"],
     "docs/papers/deepseek-v3.md": ["reproduce v3"],
     "docs/papers/digital-analog-dfl.md": ["--out runs/p2", "--only complexity"],
