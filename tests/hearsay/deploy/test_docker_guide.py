@@ -2,11 +2,9 @@
 
 import json
 import shutil
-import signal
 import subprocess
 from zipfile import ZipFile
 
-import psutil
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 from safetensors.numpy import load_file
@@ -20,7 +18,7 @@ from tests.support.sites import write_sites, write_table
 
 RENDER = "hearsay render compose experiment.toml --out compose.yaml"
 UP = "docker compose up"
-AFTER_CTRL_C = (0, 1, 2, 130)
+AFTER_INTERRUPTION = (0, 1, 2, 130)
 """The exit code of `up` differs between versions; Compose 2.26 may panic once containers have stopped."""
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_WALL_S)]
@@ -40,12 +38,10 @@ def summary_of(folder):
     return json.loads((folder / "summary.json").read_text())
 
 
-def press_ctrl_c(up):
-    """Signal Compose as a terminal would: without one, `docker` would pass the signal on a second time."""
-    [compose] = (
-        one for one in psutil.Process(up.pid).children(recursive=True) if one.name() == "docker-compose"
-    )
-    compose.send_signal(signal.SIGINT)
+def stop(user, up):
+    """Stop the containers. Ctrl-C does the same, unless Compose takes it for two and kills them."""
+    user.type("docker compose stop")
+    user.finish(up, AFTER_INTERRUPTION)
 
 
 def layers(image):
@@ -127,8 +123,7 @@ def test_table_and_component_stop_and_resume(user):
 
     up = user.follow_guide(UP)
     wait_for_round(up, 10)
-    press_ctrl_c(up)
-    user.finish(up, AFTER_CTRL_C)
+    stop(user, up)
     [folder] = user.folder.glob("runs/*/")
     first = summary_of(folder)
     assert (first["how"], first["devices_lost"]) == ("stopped", [])
@@ -196,7 +191,7 @@ with hearsay.join(model, optimiser) as peer:
     if not resumes:
         torch.save({name: part.state_dict() for name, part in parts.items()}, file.with_suffix(".tmp"))
         file.with_suffix(".tmp").replace(file)
-    while not resumes:  # until Ctrl-C
+    while not resumes:  # until it is stopped
         optimiser.step()
         peer.step(loss)
 """
@@ -227,7 +222,7 @@ def survives_a_kill_of_all_containers(user):
     up = user.follow_guide(UP)
     wait_until(lambda: len(list(user.folder.glob("waits-*"))) == 2, up, wall_s=BUILD_WALL_S)
     user.run("docker compose kill")
-    user.finish(up, AFTER_CTRL_C)
+    user.finish(up, AFTER_INTERRUPTION)
     [folder] = set(user.folder.glob("runs/*/")) - before
     output = user.finish(user.follow_guide(f'HEARSAY_ARGS="--resume --out runs/NAME" {UP}', folder.name))
     assert "continues from the model that was stored after 4 rounds" in output
@@ -251,8 +246,7 @@ def test_script_with_hearsay_from_a_wheel(user):
     user.type(f"{RENDER} -- python train.py")
     up = user.follow_guide(UP)
     wait_until(lambda: len(list(user.folder.glob("device-*.pt"))) == 2, up, wall_s=BUILD_WALL_S)
-    press_ctrl_c(up)
-    user.finish(up, AFTER_CTRL_C)
+    stop(user, up)
     [stopped] = user.folder.glob("runs/*/")
     assert summary_of(stopped)["how"] == "stopped"
 
