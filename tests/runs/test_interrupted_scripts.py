@@ -161,7 +161,7 @@ model = torch.nn.Linear(2, 1, bias=False)
 torch.nn.init.zeros_(model.weight)
 crashed, done = pathlib.Path("crashed"), pathlib.Path("done")
 with hearsay.join(model) as peer:
-    last_round = peer.round + 10 if crashed.exists() else None
+    steps_left = 30 if crashed.exists() else float("inf")  # not rounds: it catches up on those without steps
     while peer.device and not done.exists():
         if peer.round == 3 and peer.device == 2 and not crashed.exists():
             crashed.touch()
@@ -169,7 +169,8 @@ with hearsay.join(model) as peer:
         with torch.no_grad():
             model.weight[0, peer.device - 1] += 1
         peer.step(1.0)
-        if peer.round == last_round:
+        steps_left -= 1
+        if not steps_left:
             done.touch()
     peer.average()
 """
