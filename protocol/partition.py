@@ -55,7 +55,7 @@ def partition(
 
 
 def too_few_samples(data: Data, seed: int) -> str:
-    """Return the reason for which the draw of a seed is repeated."""
+    """Return the part of a warning that says why a partition or a test set is drawn again."""
     least = data.min_samples_per_device
     return f"the draw of seed {seed} gives a device fewer than data.min_samples_per_device = {least} samples"
 

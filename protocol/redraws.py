@@ -38,7 +38,7 @@ def are_rare(is_usable: Callable[[int], bool]) -> bool:
 
 
 def redraw_seed(seed: int, is_usable: Callable[[int], bool]) -> int | None:
-    """Return the first usable one of the seeds that derive from `seed`, or None if there is none."""
+    """Return a substitute seed whose draw is usable, or None; the same `seed` always gets the same one."""
     # Custom components pass their seed on to libraries that accept only 32 bits.
     others: list[int] = stream(seed, Purpose.REDRAW).integers(2**31, size=MAX_REDRAWS).tolist()
     return next(filter(is_usable, others), None)

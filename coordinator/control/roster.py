@@ -446,7 +446,7 @@ class Roster:
         return self.describe(device, 0).model_copy(update={"start_schema": self._data.schema})
 
     def describe(self, device: int, incarnation: int) -> Welcome:
-        """Return what a new process needs to know of the run."""
+        """Return the message that gives a new device process its number and the settings of the run."""
         return Welcome(
             run_id=self.run_id,
             correction_epoch=self._balance.epoch,
@@ -505,7 +505,7 @@ class Roster:
             return [OutgoingMessage(peer, REPLACED if self._data.spares_others else Stop())]
         if member.lost and not self.was_only_silent(member):
             return []
-        if any(m.lost for m in self.members):  # it may have missed that corrections begin anew
+        if any(m.lost for m in self.members):  # it may have missed a reset of the corrections
             self._balance.disturb([member.device])
         if member.lost:
             self.changed.append(member)

@@ -144,14 +144,13 @@ def _check_budgets(experiment: Experiment, costs: Sequence[ExchangeCost]) -> Non
     Such a device leaves like any other whose budget is spent. Servers must always be able to pay, since the
     run ends with them. So must all devices under a fitted rule, where the poorest can limit the rounds.
     """
-    num_needed = experiment.devices if experiment.training.is_fitted else experiment.aggregation.num_servers
-    for device, hardware in enumerate(fleet(experiment)[:num_needed]):
-        _check_budget_covers_exchange(experiment, device, hardware, costs[device])
 
-    def check(seed: int) -> None:
-        for device, hardware in enumerate(fleet(experiment.model_copy(update={"seed": seed}))):
+    def check(seed: int, num_devices: int = experiment.devices) -> None:
+        for device, hardware in enumerate(fleet(experiment.model_copy(update={"seed": seed}))[:num_devices]):
             _check_budget_covers_exchange(experiment, device, hardware, costs[device])
 
+    num_needed = experiment.devices if experiment.training.is_fitted else experiment.aggregation.num_servers
+    check(experiment.seed, num_needed)
     try:
         check(experiment.seed)
     except BadInput:

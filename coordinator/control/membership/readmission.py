@@ -28,7 +28,7 @@ class Readmission:
     def prepare(
         self, member: Member, message: HeaderRead | DataRead | Ready, now_s: float
     ) -> list[OutgoingMessage]:
-        """Handle a step of a process towards its first round."""
+        """Check the table header, data summary or `Ready` of a new device process; return the replies."""
         if not member.lost:  # it takes part already
             return []
         try:
@@ -50,7 +50,7 @@ class Readmission:
         return messages + self._admit(member, message, now_s) + self.admit_waiting(now_s)
 
     def _admit(self, member: Member, ready: Ready, now_s: float) -> list[OutgoingMessage]:
-        """Let a lost device take part again, or wait for a donor, if the run still goes on."""
+        """Readmit a lost device to a running run, or queue it until a neighbour can send it the model."""
         if not self.run.can_return(member.device):
             return [OutgoingMessage(member.peer, Stop(failure=ENDED))]
         in_worker = worker_size(self.run.experiment) > 1  # its neighbours may have died with it

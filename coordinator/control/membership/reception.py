@@ -34,7 +34,7 @@ class Run(Protocol):
         """Say whether the run was stopped or is over."""
 
     def describe(self, device: int, incarnation: int) -> Welcome:
-        """Return what a new process needs to know of the run."""
+        """Return the message that gives a new device process its number and the settings of the run."""
 
     def can_return(self, device: int) -> bool:
         """Say whether a device was lost and may take part again as a new process."""
@@ -43,7 +43,7 @@ class Run(Protocol):
         """Say whether a lost device is taken back as soon as it is heard."""
 
     def lose(self, device: int, loss: Loss) -> list[OutgoingMessage]:
-        """Continue without a device."""
+        """Mark a device as lost; return the messages that tell its neighbours not to wait for it."""
 
 
 @dataclass
@@ -54,7 +54,7 @@ class Reception:
     numbers: DeviceNumbers
     data: DataAgreement
     waiting: dict[int, Ready] = field(default_factory=dict)
-    """Late devices that are ready, and have no neighbour with parameters yet."""
+    """The `Ready` messages of late devices that wait for a neighbour from which to copy the model."""
     candidates: dict[int, Member] = field(default_factory=dict)
     _noticed: dict[int | None, str] = field(default_factory=dict)
     """The last refusal of each device, which its service may repeat for days."""

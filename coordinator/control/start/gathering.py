@@ -35,7 +35,7 @@ class Gathering:
     network: Network
     resumes_at: ResumePoint
     start: Callable[[list[Member], Handover, float], list[OutgoingMessage]]
-    """Begins the rounds with the given devices."""
+    """Starts training with the given devices, and returns their `Start` messages."""
 
     def receive(self, member: Member, message: FromDevice, now_s: float) -> list[OutgoingMessage]:
         """Handle a message of a device; return the messages to send."""
@@ -57,7 +57,7 @@ class Gathering:
     def _prepare(
         self, member: Member, message: HeaderRead | DataRead | Ready, now_s: float
     ) -> list[OutgoingMessage]:
-        """Handle a step of a device towards its first round."""
+        """Check the table header, data summary or `Ready` of a device, and start if enough are ready."""
         if member.state is State.CANDIDATE:  # any data may still become the run's
             site = self.run.members.of(member.device)
             messages = self.reception.promote(site, now_s, is_gathering=True)

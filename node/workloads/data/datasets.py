@@ -65,7 +65,6 @@ from protocol.experiment.evaluation import reads_only_test_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners
 from protocol.experiment.sections.learning import Data, Model
-from protocol.host.notes import warn
 from protocol.partition import Indices, Labels, partition, too_few_samples
 from protocol.stored.evaluated_run import evaluated_data
 from protocol.stored.fixed_schema import as_declared, fixed_schema
@@ -73,7 +72,8 @@ from protocol.stored.fixed_schema import as_declared, fixed_schema
 _opening = Lock()
 """Threads of one process open the same data once."""
 _Prepared: TypeAlias = tuple[Reader, Callable[[], SampleSource], list[Indices], tuple[str, ...]]
-"""Encoded training samples, a function that returns the test set, each device's indices, and any warnings."""
+"""What all devices with the same data share: the encoded training samples, a function that returns the test
+set, the indices of each device's training samples, and the warning of a partition that was drawn again."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -143,7 +143,7 @@ class DeviceData:
         return np.union1d(mine, self.rows.test[max(self.device - training.start, 0) :: len(training)])
 
     def _held_out_for_validation(
-        self, mine: Indices, parts: Sequence[Indices] = (), tell: Callable[[str], None] = warn
+        self, mine: Indices, parts: Sequence[Indices], tell: Callable[[str], None]
     ) -> Array:
         """Mark the validation samples among the rows of this device; raises BadInput if none would train.
 
@@ -433,7 +433,10 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     if seed != request.seed:
         rows = draw(seed)
         reason = too_few_samples(data, request.seed)
-        redrawn.append(f"the test set of {whose or file or 'the data'}: {reason}, so it is drawn again")
+        redrawn.append(
+            f"the test set of {whose or file or 'the data'}: {reason}, so it is drawn again; runs with other "
+            "devices or another partition, such as a centralized baseline, may be tested on other rows"
+        )
     if site is not None and not request.is_test_only and len(rows.train) < data.min_samples_per_device:
         raise BadInput(
             f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "

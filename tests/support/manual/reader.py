@@ -34,7 +34,7 @@ class Reader:
 
     def __init__(self, page, commands, python, stack, wall_s):
         self.terminals = []
-        """The lines and processes of the commands that nobody has waited for."""
+        """The command line and the process of each command that runs in the background."""
         self._page = page
         self._commands = commands
         self._python = python

@@ -60,7 +60,7 @@ def kind_of(experiment):
 
 def three_sets(data):
     """Return the rows for training, validation and testing."""
-    is_held_out = data._held_out_for_validation(data.rows.train)
+    is_held_out = data._held_out_for_validation(data.rows.train, (), pytest.fail)
     return data.rows.train[~is_held_out], data.rows.train[is_held_out], data.rows.test
 
 
@@ -83,7 +83,8 @@ def test_devices_that_share_a_log_validate_on_the_same_period(table):
     rows = log()
     [data], schema = opened(table(rows, devices=3, **BY_TIME))
     marks = [
-        (mine := data.rows.train[part])[data._held_out_for_validation(mine)] for part in data.parts(schema)
+        (mine := data.rows.train[part])[data._held_out_for_validation(mine, (), pytest.fail)]
+        for part in data.parts(schema)
     ]
     assert sorted(np.concatenate(marks)) == list(range(204, 240))
 

@@ -117,7 +117,7 @@ def test_test_set_is_drawn_again_if_no_partition_of_its_groups_works(grouped, si
     experiment = grouped(sizes, "devices=3", "data.partition=groups", f"data.test_by={test_by}")
     results = [shares(experiment, seed) for seed in SEEDS]
     assert all(min(map(len, opened.parts(schema))) >= 8 for opened, schema, _ in results)
-    assert any("the test set" in line for _, _, lines in results for line in lines)
+    assert any("may be tested on other rows" in line for _, _, lines in results for line in lines)
 
 
 def test_test_groups_of_a_site_are_drawn_again(grouped):
