@@ -61,7 +61,8 @@ class Recorder:
         self._reached: dict[int, ToTarget | None] = {}
         self._is_current = True
         self._next_write_s = 0.0
-        self._write(self.planned)
+        self.first_record = self._write(self.planned)
+        """The record before any run."""
 
     def add(self, number: int, result: Result) -> None:
         """Store the result of the point with this index in the grid, for the next `sweep.json`."""

@@ -16,8 +16,9 @@ from hearsay.sweeps.points.grid import describe, label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
 from hearsay.sweeps.points.record import Cell, Numbers, PointRecord, SweepRecord
 from hearsay.sweeps.recorder import SweepResult
-from hearsay.sweeps.tuning import TUNING, TUNING_CAPTION
+from hearsay.sweeps.tuning import TUNING, tuning_notes
 from hearsay.terminal.wide_tables import fitted
+from protocol.experiment.files.variants import KEY as VARIANT
 
 MAX_REASONS = 10
 """Most lines for the reasons of failed points, and for those of invalid points."""
@@ -27,7 +28,7 @@ def print_results(swept: SweepResult, console: Console) -> None:
     """Print the table of a sweep, reasons of failures, and the paths of figure and folder."""
     record = swept.record
     console.width = max(console.width, 0 if console.is_terminal else 160 if record.target is None else 240)
-    console.print(*fitted(results_table(record), console.width, num_keys=len(record.cells[0].settings)))
+    console.print(*fitted(results_table(record), console.width, num_keys=len(_keys(record))))
     figure = f"no figure: {swept.no_picture}" if swept.no_picture else f"figure: {swept.folder / PICTURE}"
     lines = [*problem_lines(record), figure, f"sweep folder: {swept.folder}"]
     if record.tuning:
@@ -57,14 +58,18 @@ def results_table(record: SweepRecord) -> Table:
         min_width=60,
         caption="\n".join(_captions(record)) or None,
     )
-    keys = list(record.cells[0].settings)
+    keys = _keys(record)
     tuned_keys = record.tuning.keys if record.tuning else ()
     shown = measured_quantities(record)
     for key in keys:
-        words = any(isinstance(cell.settings[key], str) for cell in record.cells)
+        words = any(isinstance(cell.settings.get(key), str) for cell in record.cells)
         table.add_column(key, justify="left" if words else "right", overflow="fold")
     for key in tuned_keys:
         table.add_column(f"{key} (tuned)", justify="right", overflow="fold")
+    has_candidates = VARIANT in keys or len({cell.num_candidates for cell in record.cells}) > 1
+    has_candidates &= record.cells[0].num_candidates is not None
+    if has_candidates:
+        table.add_column("candidates", justify="right", overflow="fold")
     has_choices = any(cell.choices for cell in record.cells)
     if has_choices:
         table.add_column("automatic choices", overflow="fold")
@@ -74,14 +79,20 @@ def results_table(record: SweepRecord) -> Table:
         table.add_column(name, justify="right", overflow="fold")
     for cell in record.cells:
         table.add_row(
-            *(label(cell.settings[key]) for key in keys),
+            *(label(cell.settings.get(key, "-")) for key in keys),
             *(Text(label(cell.tuned.get(key, "-"))) for key in tuned_keys),
+            *[str(cell.num_candidates)] * has_candidates,
             *[_choices(cell)] * has_choices,
             _count(cell),
             *(_estimate_text(cell.estimates.get(quantity.name), quantity.form) for quantity in shown),
             *(interval_text(cell.estimates.get(name), ".4g") for name in costs),
         )
     return table
+
+
+def _keys(record: SweepRecord) -> list[str]:
+    """Return the swept keys except the seed; a tuning run lacks those that only other variants tune."""
+    return list(dict.fromkeys(key for cell in record.cells for key in cell.settings))
 
 
 def runs_table(finished: Mapping[str, tuple[Summary, Numbers]], failed: Mapping[str, str]) -> Table:
@@ -114,7 +125,8 @@ def _captions(record: SweepRecord) -> list[str]:
     if record.num_finished:
         captions.append(interval_note(cell.num_finished for cell in record.cells))
     if record.tuning:
-        captions.append(TUNING_CAPTION)
+        captions += tuning_notes(record.tuning.on)
+    captions += record.omissions
     for attackers in sorted({point.attackers for point in record.points} - {()}):
         captions.append(f"scores exclude the Byzantine devices {list(attackers)}")
     finished = [point.numbers for point in record.points if point.numbers]

@@ -207,11 +207,15 @@ def check_options(section: str, parts: Mapping[str, str], options: Mapping[str, 
 def read_parameters(name: str, folder: Path) -> set[str] | None:
     """Return the parameters of a custom component without importing its file, which may need torch.
 
-    name, folder: as of `find_custom`. None if they cannot be read there, as for a class without `__init__`.
+    name, folder: as of `find_custom`. None if they cannot be read there, as for an inherited `__init__`.
     """
     if header := _header(name, folder):
         return None if header.parameters is None else set(header.parameters)
-    function, body = name.rpartition(":")[2], next(_sources(name, folder), ast.Module([], [])).body
+    function = name.rpartition(":")[2]
+    source = next(_sources(name, folder), ast.Module([], []))
+    if _is_plain_method(function, source):
+        return set()
+    body = source.body
     for one in body:
         if isinstance(one, ast.ClassDef) and one.name == function:
             body, function = one.body, "__init__"
@@ -232,8 +236,6 @@ def read_keywords(name: str, folder: Path) -> set[str]:
     if header := _header(name, folder):
         return set(header.keywords)
     found = set[str]()
-    if _is_plain_method(name.rpartition(":")[2], next(_sources(name, folder), ast.Module([], []))):
-        return found  # or settings that its file spells out would become its options
     for node in (node for source in _sources(name, folder) for node in ast.walk(source)):
         match node:
             case ast.arg(arg=word) | ast.AnnAssign(target=ast.Name(id=word)) | ast.Constant(value=str(word)):

@@ -1,17 +1,22 @@
 """The axes of a sweep on the command line: KEY=FIRST:LAST:STEP, KEY=A,B,C or KEY=VALUE."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import product
 from math import prod
+from typing import TypeAlias
 
 from hearsay.sweeps.points.ranges import parse_range
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
+from protocol.experiment.files import methods, variants
 
 MAX_POINTS = 10_000
 SEED = "seed"
 """The axis of repetitions, over which results are averaged."""
+Texts: TypeAlias = dict[str, str]
+"""One value of each axis, by its key as it was typed."""
 
 
 @dataclass(frozen=True)
@@ -30,10 +35,21 @@ def parse_axes(arguments: Sequence[str]) -> tuple[Axis, ...]:
             raise BadInput(
                 f"{arguments[number]}: {axis.key} is an axis already; list all its values in one axis"
             )
+    check_size(axes, " ".join(arguments))
+    return axes
+
+
+def check_size(axes: Sequence[Axis], typed: str) -> None:
+    """Raise BadInput, which begins with `typed`, if the axes span more than MAX_POINTS points."""
     num_points = prod(len(axis.texts) for axis in axes)
     if num_points > MAX_POINTS:
-        raise BadInput(f"{' '.join(arguments)}: a grid of {num_points:,} points; at most {MAX_POINTS:,}")
-    return axes
+        raise BadInput(f"{typed}: a grid of {num_points:,} points; at most {MAX_POINTS:,}")
+
+
+def combinations(axes: Sequence[Axis]) -> Iterator[Texts]:
+    """Yield every combination of the axes' values; the last axis varies fastest."""
+    for texts in product(*(axis.texts for axis in axes)):
+        yield dict(zip((axis.key for axis in axes), texts, strict=True))
 
 
 def _axis(argument: str) -> Axis:
@@ -43,7 +59,7 @@ def _axis(argument: str) -> Axis:
             f"{argument}: expected KEY=VALUES, as in radio.tx_power_dbm=0:20:5 or graph.kind=ring,complete"
         )
     is_name = key in PART_KEYS and not re.fullmatch(r"[-+.\deE]+(:[-+.\d][-+.\deE]*)+", text)  # FILE:FUNCTION
-    if ":" in text and not is_name:
+    if ":" in text and not is_name and key not in (methods.KEY, variants.KEY):
         return Axis(key, tuple(f"{v:f}" for v in parse_range(text, where=argument, max_values=MAX_POINTS)))
     texts = _split(text)
     if not all(texts):

@@ -63,6 +63,12 @@ def invalid_keys(error: ValidationError) -> list[str]:
     return [".".join(map(str, place)) for place in places]
 
 
+def unknown_keys(error: ValidationError) -> list[str]:
+    """Return the keys that are neither settings nor options of a custom component."""
+    faults = error.errors(include_url=False)
+    return [_dotted(_named(fault["loc"])) for fault in faults if fault["type"] == "extra_forbidden"]
+
+
 def unmet_traits(error: ValidationError) -> set[object]:
     """Return the traits that some settings need and others break."""
     return {refusal.unmet for fault in error.errors(include_url=False) for refusal in _refusals(fault)}

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from protocol.errors import BadInput, nearest
 from protocol.experiment.base.codec_specs import codec_spec
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, Value
 from protocol.experiment.files.inactive import defaults, flat, implied_by, value_of
@@ -113,6 +114,11 @@ def apply_method_(table: Table, chosen: str | None, source: str, overridden: Seq
     name = in_file if chosen is None else chosen
     if name is None:
         return Named()
+    if is_custom(name):
+        raise BadInput(
+            f'{source}: {KEY} = {name}: takes only built-in names; write aggregation.method = "{name}", and '
+            "to compare it with others, put that in a table [variants.NAME] and sweep variant=all"
+        )
     if not isinstance(name, str) or name not in METHODS:
         raise BadInput(f"{source}: {KEY} = {name}: unknown method; {nearest(str(name), METHODS)}")
     method, usual, shown, keys = METHODS[name], flat(Experiment()), [], []

@@ -259,7 +259,7 @@ def _apply_override(table: Table, override: str, folders: Sequence[Path] = ()) -
     parsed = parse_value(value)
     if dotted.strip() in _ALSO_BESIDE_FILE and isinstance(parsed, str):
         parsed = next((str(one / parsed) for one in folders if isfile(one / parsed)), parsed)  # noqa: PTH113
-    parsed = _with_absolute_paths(dotted.strip(), parsed)
+    parsed = with_absolute_paths(dotted.strip(), parsed, Path())
     for key in keys[:-1]:
         inner = table.setdefault(key, {})
         if key == "attack" and isinstance(inner, list):
@@ -272,21 +272,19 @@ def _apply_override(table: Table, override: str, folders: Sequence[Path] = ()) -
     table[keys[-1]] = parsed
 
 
-def _with_absolute_paths(key: str, value: Value) -> Value:
-    """Return a value for a key or section, in which files are relative to the working directory."""
+def with_absolute_paths(key: str, value: Value, folder: Path) -> Value:
+    """Return a value for a key or section with the absolute paths of its files, which start in a folder."""
     match value:
-        case str() if value and key in FILE_KEYS:
-            return str(Path(value).absolute())
-        case str() if is_table_file(key, value):
-            return str(Path(value).absolute())
+        case str() if (value and key in FILE_KEYS) or is_table_file(key, value):
+            return str((folder / value).absolute())
         case str() if is_custom(value) and key in PART_KEYS:
             try:
-                return find_custom(value, Path.cwd(), key)
+                return find_custom(value, folder, key)
             except BadInput:  # it lies beside the experiment file
                 return value
         case list() if key in PART_KEYS:
-            return [str(_with_absolute_paths(key, one)) if isinstance(one, str) else one for one in value]
+            return [str(with_absolute_paths(key, v, folder)) if isinstance(v, str) else v for v in value]
         case dict() if any(one.startswith(f"{key}.") for one in (*FILE_KEYS, *PART_KEYS)):
-            return {name: _with_absolute_paths(f"{key}.{name}", inner) for name, inner in value.items()}
+            return {name: with_absolute_paths(f"{key}.{name}", one, folder) for name, one in value.items()}
         case _:
             return value

@@ -10,7 +10,7 @@ from protocol.errors import BadInput
 from protocol.experiment.base.trait import Trait
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
-from protocol.experiment.files.explain import explain, invalid_keys, listed, unmet_traits
+from protocol.experiment.files.explain import explain, invalid_keys, listed, unknown_keys, unmet_traits
 from protocol.experiment.files.fields import fields_in
 from protocol.experiment.files.inactive import (
     Inactive,
@@ -51,6 +51,17 @@ class InvalidSettings(BadInput):
 
     errors: Sequence[str] = ()
     """One line for each fault."""
+    unused: Sequence[str] = ()
+    """The keys that have no effect or are unknown, although they may suit another experiment."""
+
+
+class _Checked(NamedTuple):
+    experiment: Experiment | None
+    """None if a value is invalid."""
+    errors: list[str]
+    unused: list[str]
+    unmet: set[object]
+    """The traits that some settings need and others break."""
 
 
 def parse(table: object, *, source: str) -> Experiment:
@@ -75,32 +86,34 @@ def resolve(table: Table, origins: Origins, *, source: str) -> Experiment:
     """
     written, levels = _written(table, origins)
     implied = _implied(written, levels, source, origins.offered)
-    experiment, errors, unmet = _checked(*_sort_out(written, implied, levels, origins.offered))
-    if needed := {key: value for trait, key, value in _GIVE_WAY if trait in unmet and key not in written}:
+    checked = _checked(*_sort_out(written, implied, levels, origins.offered))
+    needed = {key: value for trait, key, value in _GIVE_WAY if trait in checked.unmet and key not in written}
+    if needed:
         implied, levels = implied | needed, levels | dict.fromkeys(needed, Level.FILE)
-        experiment, errors, _ = _checked(*_sort_out(written, implied, levels, origins.offered))
-    if errors or experiment is None:
-        invalid = InvalidSettings(f"{source}: {listed(errors)}")
-        invalid.errors = errors
+        checked = _checked(*_sort_out(written, implied, levels, origins.offered))
+    if checked.errors or checked.experiment is None:
+        invalid = InvalidSettings(f"{source}: {listed(checked.errors)}")
+        invalid.errors = checked.errors
+        invalid.unused = checked.unused
         raise invalid
-    return without_inactive(experiment)
+    return without_inactive(checked.experiment)
 
 
-def _checked(
-    settings: dict[str, object], refused: dict[str, Inactive]
-) -> tuple[Experiment | None, list[str], set[object]]:
-    """Return the experiment if it is valid, a message for each invalid setting, and the unmet traits."""
+def _checked(settings: dict[str, object], refused: dict[str, Inactive]) -> _Checked:
+    """Validate settings; refused: those of them that have no effect."""
     experiment, errors, invalid, unmet = None, list[str](), list[str](), set[object]()
+    unused = list(refused)
     try:
         experiment = Experiment.model_validate(nested(settings))
     except ValidationError as error:
         errors, invalid, unmet = explain(error), invalid_keys(error), unmet_traits(error)
+        unused += unknown_keys(error)
     errors += sorted(
         found.text
         for key, found in refused.items()
         if not names_key([key], *invalid) and not names_key(invalid, *found.causes)
     )
-    return experiment, errors, unmet
+    return _Checked(experiment, errors, unused, unmet)
 
 
 def resolve_leniently(

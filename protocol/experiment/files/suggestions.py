@@ -225,7 +225,7 @@ def _suggest_by_value(section: str, word: str, value: object) -> str:
 def suggest_key(section: str, name: str, known: Collection[str], value: object) -> str:
     """Return a hint for an unknown name in a section, which is empty at the top level."""
     if not section:
-        known = {*known, "method", "stage"}
+        known = {*known, "method", "stage", "variants"}
     word = _normalised(name)
     if word == "workers":
         return f"did you mean {_seen_from(section, 'resources.devices_per_process')}?"

@@ -13,7 +13,7 @@ from protocol.errors import BadInput
 from protocol.experiment.checks.script import why_replaced
 from protocol.experiment.checks.trace import trace_files, trace_key
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files import methods
+from protocol.experiment.files import methods, variants
 from protocol.experiment.files.custom_options import (
     custom_components,
     loaded_components,
@@ -27,7 +27,7 @@ from protocol.experiment.files.profiles import catalogue
 from protocol.experiment.files.recipe import with_current_recipe
 from protocol.experiment.files.site_paths import find_code, find_file, require_distinct
 from protocol.experiment.files.stages import KEY, split_stage, stages_of, with_stage
-from protocol.experiment.files.toml_text import TomlSource, dotted_items, parse_value
+from protocol.experiment.files.toml_text import TomlSource, dotted_items, key_of, parse_value
 from protocol.experiment.sections.learning import IN_FILES
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.experiment.workers import with_worker_size
@@ -48,9 +48,10 @@ def load(
 ) -> Experiment:
     """Read the experiment in path, and apply `section.key=value` overrides, then those of a sweep.
 
-    File names are relative to the experiment file, those in overrides to the working directory. Raises
-    BadInput that lists every invalid setting, with a value that would work. notes: whether former names get
-    a note on stderr. shows_method, for_script: as in `with_overrides`.
+    File names are relative to the experiment file, those in overrides to the working directory.
+    `variant=NAME` stands for the overrides of a variant of the file. Raises BadInput that lists every invalid
+    setting, with a value that would work. notes: whether former names get a note on stderr. shows_method,
+    for_script: as in `with_overrides`.
     """
     stage, overrides = split_stage(overrides)
     table = with_stage(read_experiment(path), stage, str(path))
@@ -58,6 +59,15 @@ def load(
     if stage:
         source += f": stage {stage}"
     tell = note if notes else lambda _: None
+    known = variants.read_variants(table, str(path), path.parent)
+    table.pop(variants.TABLE, None)
+    variant = variants.find_variant(known, [*overrides, *swept], str(path))
+    if variant and variants.KEY not in map(key_of, swept):  # a sweep names the values of its axes itself
+        source += f": variant {variant.name}"
+    if known and not variant:
+        tell(f"note: these are the common settings; --set {variants.KEY}=NAME chooses: {', '.join(known)}")
+    overrides = variants.expand_variant(variant, overrides)
+    swept = variants.expand_variant(None, swept)
     experiment = with_overrides(
         table,
         overrides,
@@ -175,6 +185,9 @@ def paths_as_written(experiment: Experiment, path: Path, overrides: Sequence[str
     stage, overrides = split_stage(overrides)
     table = with_stage(read_experiment(path), stage, str(path))
     settings = dict(dotted_items(table))
+    known = variants.read_variants(table, str(path), path.parent)
+    if variant := variants.find_variant(known, overrides, str(path)):
+        settings.update(dotted_items(variant.settings))
     for override in overrides:
         key, _, value = override.partition("=")
         settings.update(dotted_items({key.strip(): parse_value(value)}))
@@ -325,6 +338,11 @@ def schema() -> str:
         "description": "Runs that follow each other. Each `[[stage]]` has a `name`, and overrides settings.",
         "type": "array",
         "items": {"$ref": "#", "required": ["name"]},
+    }
+    found["properties"][variants.TABLE] = {
+        "description": variants.HELP,
+        "type": "object",
+        "additionalProperties": {"type": "object"},
     }
     found["properties"][methods.KEY] = {"description": methods.HELP, "enum": list(methods.METHODS)}
     found["$defs"]["Radio"]["properties"]["profile"] = {

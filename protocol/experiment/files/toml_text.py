@@ -1,5 +1,6 @@
 """Parses TOML that users have written."""
 
+import json
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -47,6 +48,25 @@ def parse_value(text: str) -> Value:
         return parse_toml(f"value = {text}")["value"]
     except (ValueError, RecursionError):
         return text.strip()
+
+
+def format_value(value: object) -> str:
+    """Write a value of a TOML file in one line, as an override takes it."""
+    match value:
+        case dict():
+            pairs = (f"{format_value(key)} = {format_value(inner)}" for key, inner in value.items())
+            return f"{{{', '.join(pairs)}}}"
+        case list():
+            return f"[{', '.join(map(format_value, value))}]"
+        case str() | bool():
+            return json.dumps(value, ensure_ascii=False).replace("\x7f", r"\u007f")
+        case _:
+            return str(value)
+
+
+def key_of(override: str) -> str:
+    """Return the key of `KEY=VALUE`."""
+    return override.partition("=")[0].strip()
 
 
 def dotted_items(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:

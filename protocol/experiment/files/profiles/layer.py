@@ -15,7 +15,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, Value, named_parts
 from protocol.experiment.files.inactive import flat, implied_by, inactive, is_spelled_out, nested, value_of
 from protocol.experiment.files.profiles.catalogue import DEFINING, KEY, Profile, built_in, find_profile
-from protocol.experiment.files.resolve import Origins, names_key, settings_in
+from protocol.experiment.files.resolve import InvalidSettings, Origins, names_key, settings_in
 
 _DOUBTFUL = ("second-hand", "unverified")
 _BAND = ("radio.carrier_hz", "radio.reference_loss_db")
@@ -118,7 +118,10 @@ def check_effect(
         raise BadInput(f"{source}: {KEY} = {name}: is a digital radio, but radio.kind = analog; keep one")
     found = inactive(experiment, KEY)
     if found and (names_key(overridden, KEY) or not names_key(overridden, *found.causes)):
-        raise BadInput(f"{source}: {found.text}")
+        invalid = InvalidSettings(f"{source}: {found.text}")
+        invalid.errors = [found.text]
+        invalid.unused = [KEY]
+        raise invalid
 
 
 def _has_capacity(written: dict[str, object]) -> bool:
