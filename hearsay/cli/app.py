@@ -27,6 +27,7 @@ from hearsay.cli.results.plot import plot
 from hearsay.cli.results.predict import predict
 from hearsay.cli.results.report import report
 from hearsay.cli.results.serve import serve
+from hearsay.cli.results.table import table
 from hearsay.cli.root_group import RootGroup
 from hearsay.cli.run import resume, run, stop
 from hearsay.cli.schema import schema
@@ -59,6 +60,7 @@ app.command(cls=WithRemedies, rich_help_panel=_RUN)(stop)
 app.command(cls=WithRemedies, rich_help_panel=_STUDY)(serve)
 app.command(cls=WithRemedies, rich_help_panel=_STUDY)(report)
 app.command(cls=WithRemedies, rich_help_panel=_STUDY)(plot)
+app.command(cls=WithRemedies, rich_help_panel=_STUDY)(table)
 app.command(cls=WithRemedies, rich_help_panel=_STUDY)(export)
 app.command(cls=WithRemedies, rich_help_panel=_MODELS)(predict)
 app.command(cls=WithRemedies, rich_help_panel=_MODELS)(generate)

@@ -7,16 +7,35 @@ import typer
 
 from hearsay.cli.exits import report_errors
 
+Folders = Annotated[
+    list[Path],
+    typer.Argument(
+        metavar="DIR...",
+        help="Folders of runs and sweeps, or a folder that holds them. For a part of a sweep, name run "
+        "folders in its `points` folder.",
+    ),
+]
+Metric = Annotated[
+    str,
+    typer.Option(
+        "--y",
+        metavar="METRIC",
+        help="The quantity to show, as a mean over devices: a metric of the task, `loss` (training loss), "
+        "`consensus`, or another column of the exported `rounds` table (default: the score of the task).",
+    ),
+]
+Labels = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="OLD=NEW",
+        help="Rename a curve or a variant, as in `Ours=Proposed`; can be repeated (default: the names of "
+        "the variants, or the settings that differ).",
+    ),
+]
+
 
 def plot(
-    folders: Annotated[
-        list[Path],
-        typer.Argument(
-            metavar="DIR...",
-            help="Folders of runs and sweeps, or a folder that holds them. For a part of a sweep, name run "
-            "folders in its `points` folder.",
-        ),
-    ],
+    folders: Folders,
     out: Annotated[
         Path,
         typer.Option(metavar="FIG.pdf", help="Output file: .pdf, .svg or .png."),
@@ -25,28 +44,19 @@ def plot(
         str,
         typer.Option(
             "--x",
-            metavar="round|air_s|joules|wall_s|SETTING",
+            metavar="round|air_s|joules|bytes|wall_s|SETTING",
             help="Horizontal axis: `round`, `air_s` (simulated time of the slowest device), `joules` (energy "
-            "of all devices) or `wall_s` (wall-clock time). With a swept setting, such as "
-            "`radio.packet_loss`, each run gives one point: its result.",
+            "of all devices), `bytes` (sent by all devices) or `wall_s` (wall-clock time). With a numeric "
+            "setting, such as `radio.packet_loss`, each run gives one point: its result.",
         ),
     ] = "round",
-    y: Annotated[
-        str,
-        typer.Option(
-            "--y",
-            metavar="METRIC",
-            help="Vertical axis, as a mean over devices: a metric of the task, `loss` (training loss), "
-            "`consensus`, or another column of the exported `rounds` table (default: the score of the "
-            "task).",
-        ),
-    ] = "",
+    y: Metric = "",
     band: Annotated[
         str,
         typer.Option(
-            metavar="seed|device",
-            help="Shaded band: `seed` is the 95 % confidence interval over seeds, `device` the range over "
-            "the devices of all seeds.",
+            metavar="seed|std|device",
+            help="Shaded band: `seed` is the 95 % confidence interval over seeds, `std` their standard "
+            "deviation, `device` the range over the devices of all seeds.",
         ),
     ] = "seed",
     width: Annotated[
@@ -58,13 +68,14 @@ def plot(
         ),
     ] = "column",
     log_x: Annotated[bool, typer.Option("--log-x", help="Use a logarithmic horizontal axis.")] = False,
+    label: Labels = None,
 ) -> None:
     """Plot curves of runs and sweeps for a paper, averaged over seeds.
 
-    Runs that differ only in their seed form one curve. Values between rounds are interpolated, and a curve
-    ends where its shortest run ends or a value is no longer finite. The command prints what a caption should
-    state: the kind of band, the number of seeds, truncated curves, and differing settings that the legend
-    omits.
+    Runs form one curve if they have the same code and differ only in their seed, the horizontal axis and
+    tuned settings. A curve ends where its shortest run ends or a value is no longer finite. The command
+    prints what a caption should state: the kind of band, the number of seeds and how they were averaged, the
+    tuning, differences that the legend omits, and runs that failed, are missing, diverged or are invalid.
 
     Example: hearsay plot runs/power --x joules --y accuracy --out power.pdf
     """
@@ -83,7 +94,8 @@ def plot(
                 raise BadInput(f"{option} {value}: {nearest(value, known)}")
         if form not in FORMATS:
             raise BadInput(f"--out {out}: end its name in .pdf, .svg or .png")
-        found = read_curves([run for folder in folders for run in runs_in(folder)], x=x, y=y, band=band)
+        runs = [run for folder in folders for run in runs_in(folder)]
+        found = read_curves(runs, x=x, y=y, band=band, labels=label or ())
         out.parent.mkdir(parents=True, exist_ok=True)
         draw(found, out, width=width, log_x=log_x)
         typer.echo(f"{out}: {caption(found)}")

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from math import nan
 
 import numpy as np
 
@@ -25,6 +26,8 @@ class SeedCurve:
     num_runs: int
     is_cut: bool
     """Whether any run goes on where the curve ends."""
+    is_interpolated: bool = False
+    """Whether the runs were evaluated at different x, and averaged at the same x."""
 
 
 @dataclass(frozen=True)
@@ -42,7 +45,8 @@ def mean_curve(
 ) -> SeedCurve | None:
     """Interpolate the runs linearly over the range of x that all of them cover; None if there is none.
 
-    band: "seed" for the confidence interval of the mean, "device" for the range over devices.
+    band: "seed" for the confidence interval of the mean, "std" for the standard deviation over the runs,
+    "device" for the range over devices.
     """
     start, end = max(trace.x[0] for trace in traces), min(trace.x[-1] for trace in traces)
     if start > end:
@@ -52,10 +56,32 @@ def mean_curve(
     if len(places) > max_points:
         places = np.linspace(start, end, max_points)
     runs = np.array([[np.interp(places, trace.x, row) for row in trace.over_devices] for trace in traces])
-    means, low, high = runs[:, 0], runs[:, 1].min(axis=0), runs[:, 2].max(axis=0)
-    mean = means.mean(axis=0)
-    if band == "seed":
-        half = np.array([found.half_width for column in means.T if (found := estimate(column))], float)
-        low, high = mean - half, mean + half
     is_cut = any(trace.x[-1] > (1 + ROUNDING) * end for trace in traces)
-    return SeedCurve(name, places, mean, low, high, len(traces), is_cut)
+    is_interpolated = not all(np.isin(places, trace.x).all() for trace in traces)
+    return SeedCurve(name, places, *_mean_and_band(runs, band), len(traces), is_cut, is_interpolated)
+
+
+def mean_per_evaluation(name: str, traces: Sequence[Trace], band: str) -> SeedCurve:
+    """Average both x and the values of the runs at their first evaluation, at their second, and so on."""
+    length = min(len(trace.x) for trace in traces)
+    places = np.mean([trace.x[:length] for trace in traces], axis=0)
+    runs = np.array([trace.over_devices[:, :length] for trace in traces])
+    is_cut = any(len(trace.x) > length for trace in traces)
+    return SeedCurve(name, places, *_mean_and_band(runs, band), len(traces), is_cut)
+
+
+def spread(values: Floats, band: str) -> float:
+    """Return the sample standard deviation for "std", else half the confidence interval; nan for one value."""
+    found = estimate(values)
+    if found is None or found.half_width is None:
+        return nan
+    return float(values.std(ddof=1)) if band == "std" else found.half_width
+
+
+def _mean_and_band(runs: Floats, band: str) -> tuple[Floats, Floats, Floats]:
+    """Return the mean and both ends of the band; runs has the shape (num_runs, 3, num_points)."""
+    mean = runs[:, 0].mean(axis=0)
+    if band == "device":
+        return mean, runs[:, 1].min(axis=0), runs[:, 2].max(axis=0)
+    half = np.array([spread(column, band) for column in runs[:, 0].T])
+    return mean, mean - half, mean + half

@@ -1,31 +1,44 @@
 """Curves over several runs: for each condition the mean over its seeds, with a band."""
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from math import isfinite
 from pathlib import Path
 
 import numpy as np
 import pandas as pd
 
 from coordinator.results.history import frames
-from coordinator.results.history.history import MEAN_MODEL, History
-from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve
-from hearsay.sweeps.analysis.frames import Cell, read_runs
-from hearsay.sweeps.points.axes import SEED
+from coordinator.results.history.history import MEAN_MODEL, History, history
+from coordinator.results.log.event_log import read_events
+from coordinator.results.log.events import Thinned
+from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve, mean_per_evaluation
+from hearsay.sweeps.analysis.grouping import Member, group_runs
+from hearsay.sweeps.analysis.labels import label_groups
+from hearsay.sweeps.analysis.notes import fault_notes, faults_of, study_notes
+from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs, seed_of
 from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput, nearest
-from protocol.experiment.files.explain import title_of
 from protocol.radio.analog_values import ERRORS
+from protocol.wire.messages.from_device import Report
 
-X_COLUMNS = ("round", "air_s", "joules", "wall_s")
-BANDS = ("seed", "device")
+X_COLUMNS = ("round", "air_s", "joules", "bytes", "wall_s")
+BANDS = ("seed", "std", "device")
 CONSENSUS = "consensus_distance"
 
 
 @dataclass(frozen=True)
+class Seed:
+    """One run of a curve, or a point of a sweep that has no run."""
+
+    member: Member
+    trace: Trace | None
+    faults: Sequence[str]
+
+
+@dataclass(frozen=True)
 class Curves:
-    """The curves of one figure."""
+    """The curves of one figure, which are also the rows of a table."""
 
     x: str
     y: str
@@ -34,48 +47,111 @@ class Curves:
     title: str
     """Settings that the labels name."""
     unnamed: Sequence[str]
-    """Other settings that differ."""
+    """Other settings and files that differ."""
     is_error: bool
     """Whether lower values are better."""
     curves: Sequence[SeedCurve]
-    has_both_scores: bool = False
-    """Whether some runs show the score of the averaged model, and others the mean over devices."""
+    notes: Sequence[str] = ()
+    """What a caption must say about the runs, apart from their faults."""
+    faults: Sequence[str] = ()
+    """The names of the runs that have each kind of fault."""
+    rows: Sequence[tuple[str, Sequence[Seed]]] = ()
+    """The label and the seeds of each curve, even of one without any run."""
 
 
-def read_curves(folders: Sequence[Path], *, x: str, y: str, band: str, names: Sequence[str] = ()) -> Curves:
-    """Read the curves of runs and sweeps.
+def read_curves(
+    folders: Sequence[Path],
+    *,
+    x: str,
+    y: str,
+    band: str,
+    names: Sequence[str] = (),
+    labels: Sequence[str] | Mapping[str, str] = (),
+) -> Curves:
+    """Read the curves of runs and sweeps; raises BadInput.
 
-    x: one of X_COLUMNS, or a setting in which the runs differ; then each run gives one point, its result.
-    y: a metric of the task, "loss", "consensus" or another column of `rounds`; empty for the score of the
-    task. band: "seed" for intervals, "device" for the range over devices. With intervals, a metric is that of
-    the averaged model in runs that have evaluated it. Raises BadInput.
-    names: the label of each run; by default, labels follow from the settings.
+    Args:
+        folders: The folders of the runs and sweeps.
+        x: One of X_COLUMNS, or a numeric setting, or empty. In the last two cases, each run gives one point,
+            its result.
+        y: A metric of the task, "loss", "consensus" or another column of `rounds`; empty for the score.
+        band: One of BANDS. Except with "device", a metric is that of the averaged model in runs that have it.
+        names: The variant of each run; by default, labels follow from the settings.
+        labels: New labels by old one, or texts OLD=NEW.
     """
     y = CONSENSUS if y == "consensus" else y
     if band == "device" and y == CONSENSUS:
         raise BadInput("--band device: all devices share one consensus distance; use --band seed")
-    settings, traces, errors, columns = [], [], {CONSENSUS, *ERRORS}, set[str]()
-    for run in read_runs(folders):
-        score = run.history.started.score
-        column = frames.metric_column(score.name)
-        y = y or column
-        if not score.higher_is_better:
-            errors |= {column, MEAN_MODEL + score.name}
-        shown = _progress_column(run.history, y) if band == "seed" else y
-        columns.add(shown)
-        settings.append(dict(run.settings))
-        if x in X_COLUMNS:
-            traces.append(_trace(run.history, x, shown))
-        else:
-            traces.append(_result(run.history, _take_setting_(settings[-1], x), shown))
+    runs = read_study_runs(folders, names)
+    groups = group_runs(runs, x)
+    if x and x not in X_COLUMNS:
+        _check_places([member for group in groups for member in group], x)
+    named = label_groups(groups, labels)
+    errors = {CONSENSUS, *ERRORS}
+    columns = set[str]()
+    rows = []
+    for name, group in zip(named.texts, groups, strict=True):
+        seeds = []
+        for member in _without_repeats(group):
+            log = history(read_events(member.run.folder)) if member.run.exists else None
+            trace = None
+            if log is not None:
+                score = log.started.score
+                y = y or frames.metric_column(score.name)
+                if not score.higher_is_better:
+                    errors |= {frames.metric_column(score.name), MEAN_MODEL + score.name}
+                shown = y if band == "device" else _progress_column(log, y)
+                columns.add(shown)
+                trace = _trace(log, x, shown) if x in X_COLUMNS else _result(log, member, shown)
+            seeds.append(Seed(member, trace, faults_of(member.run, log)))
+        rows.append((name, seeds))
     y = min(columns) if len(columns) == 1 else y
-    title, labels, unnamed = ("", list(names), []) if names else _conditions(settings)
-    curves = [
-        _curve(name, [trace for trace, its in zip(traces, labels, strict=True) if its == name], x, band)
-        for name in dict.fromkeys(labels)
-    ]
+    traces = [(name, [seed.trace for seed in seeds if seed.trace]) for name, seeds in rows]
+    curves = [_curve(name, found, x, band) for name, found in traces if found]
+    used = [(seed.member.run, seed.faults) for _, seeds in rows for seed in seeds]
+    unnamed = [] if names else named.unnamed
+    notes = _notes(runs, [run for run, _ in used], unnamed, has_both_scores=len(columns) > 1)
     is_error = y in errors or y.endswith("loss")
-    return Curves(x, y, band, title, unnamed, is_error, curves, has_both_scores=len(columns) > 1)
+    return Curves(x, y, band, named.title, unnamed, is_error, curves, notes, fault_notes(used), rows)
+
+
+def _notes(
+    runs: Sequence[StudyRun], used: Sequence[StudyRun], unnamed: Sequence[str], *, has_both_scores: bool
+) -> list[str]:
+    notes = study_notes(used)
+    if has_both_scores:
+        notes.append(
+            'runs with training.evaluate = "mean" show the averaged model, others the mean over devices'
+        )
+    if unnamed:
+        notes.append(f"curves also differ in {', '.join(unnamed)}")
+    if repeats := sum(run.exists for run in runs) - sum(run.exists for run in used):
+        notes.append(f"runs that repeat a seed and are left out: {repeats}")
+    return notes
+
+
+def _without_repeats(group: Sequence[Member]) -> list[Member]:
+    """Return one run for each seed and place. Runs that depend on the wall clock only repeat as copies."""
+    kept: dict[object, Member] = {}
+    for member in group:
+        run = member.run
+        run_id = run.summary.run_id if run.summary and run.summary.clock != "virtual" else ""
+        identity = member.place, seed_of(run), run_id
+        if identity not in kept or (run.exists and not kept[identity].run.exists):
+            kept[identity] = member
+    return list(kept.values())
+
+
+def _check_places(members: Sequence[Member], x: str) -> None:
+    """Raise BadInput unless the setting of the horizontal axis is a number in all runs."""
+    if all(member.place is None for member in members):
+        known = {key for member in members for key in (*member.run.axes, *member.run.settings)}
+        raise BadInput(f"--x {x}: {nearest(x, [*X_COLUMNS, *known])}")
+    for member in members:
+        place = member.place
+        if member.run.exists and (not isinstance(place, int | float) or isinstance(place, bool)):
+            value = "no such setting" if place is None else f"the value {label(place)}"
+            raise BadInput(f"--x {x}: the run {member.run.folder} has {value}; name a numeric setting")
 
 
 def _progress_column(run: History, column: str) -> str:
@@ -96,12 +172,15 @@ def scores(run: History) -> list[tuple[int, float]]:
 def _trace(run: History, x: str, y: str) -> Trace:
     """Return one run, over the honest devices that were not lost, in the rounds that all of them reached.
 
-    x is the time of the slowest device, or the energy of all. Rounds without a finite value are left out.
+    x is the time of the slowest device, or the energy or the bytes of all. Rounds without a finite value are
+    left out, which may be all rounds of a run that diverged.
     """
     run_id, table = run.started.run_id, frames.rounds(run)
     known = sorted(set(table.columns) - {"device", *X_COLUMNS})
     if y not in known:
         raise BadInput(f"--y {y}: {run_id} has none; expected one of: {', '.join(known)}")
+    if x == "bytes":
+        table[x] = _bytes_so_far(run, table)
     if x != "round" and table[x].isna().all():
         raise BadInput(f"--x {x}: {run_id} has no simulated time; use --x round or --x wall_s")
 
@@ -120,13 +199,15 @@ def _trace(run: History, x: str, y: str) -> Trace:
     for device, rounds in run.finished.items():  # a script with a shorter loop counts with its last value
         if device in values:
             values.loc[values.index >= rounds, device] = values[device].ffill()
+    if values.empty and run.honest(run.diverged):
+        return Trace(np.empty(0), np.empty((3, 0)))
     if values.empty:
         raise BadInput(f"--y {y}: {run_id} has no finite value of it; choose another one, as in --y loss")
     if x == "round":
         places = values.index.to_numpy(float) + 1
     else:
         spent = by_device(x).ffill().loc[values.index]
-        places = (spent.sum(axis=1) if x == "joules" else spent.max(axis=1)).to_numpy(float)
+        places = (spent.sum(axis=1) if x in ("joules", "bytes") else spent.max(axis=1)).to_numpy(float)
     is_common = run.mean_model is not None and y.startswith(MEAN_MODEL)  # a mean would round it
     mean = values.max(axis=1) if is_common else values.mean(axis=1)
     if run.started.num_test and y in map(frames.metric_column, run.metrics):
@@ -135,22 +216,28 @@ def _trace(run: History, x: str, y: str) -> Trace:
     return Trace(places, np.array([mean, values.min(axis=1), values.max(axis=1)]))
 
 
-def _take_setting_(settings: dict[str, Cell], key: str) -> float:
-    """Remove the setting of the horizontal axis from those of a run, and return it; raises BadInput."""
-    if key not in settings:
-        raise BadInput(f"--x {key}: {nearest(key, [*X_COLUMNS, *settings])}")
-    value = settings.pop(key)
-    if not isinstance(value, int | float) or isinstance(value, bool) or not isfinite(value):
-        raise BadInput(f"--x {key}: a run has the value {_text(value)}; name a setting with finite numbers")
-    return value
+def _bytes_so_far(run: History, table: pd.DataFrame) -> list[int]:
+    """Return the bytes sent up to each row of `rounds`, including the rounds that the log has thinned out."""
+    totals = Counter[int]()
+    so_far = {}
+    for event in run.events:
+        if isinstance(event, Thinned):
+            totals[event.device] += event.totals.bytes_sent
+        elif isinstance(event, Report):
+            totals[event.device] += event.bytes_sent
+            so_far[event.device, event.round] = totals[event.device]
+    return [so_far[row] for row in zip(table["device"], table["round"], strict=True)]
 
 
-def _result(run: History, place: float, y: str) -> Trace:
+def _result(run: History, member: Member, y: str) -> Trace:
     """Return one point for a run: its last value, or NaN if it has diverged since.
 
     An aggregation error is drawn anew in each round, so it gives its mean over the run instead.
     """
+    place = np.array([member.place or 0], dtype=float)
     trace = _trace(run, "round", y)
+    if not trace.x.size:
+        return Trace(place, np.full((3, 1), np.nan))
     values = trace.over_devices[:, -1:]
     if y in ERRORS:
         means = [run.devices[device].analog.get(y) for device in run.honest(range(run.num_devices))]
@@ -158,17 +245,18 @@ def _result(run: History, place: float, y: str) -> Trace:
         values = np.array([[run.mean_error(y)], [min(of_devices)], [max(of_devices)]], dtype=float)
     if any(first >= trace.x[-1] for device, first in run.diverged.items() if run.honest([device])):
         values = np.full_like(values, np.nan)
-    return Trace(np.array([float(place)]), values)
+    return Trace(place, values)
 
 
 def _curve_over_setting(name: str, results: Sequence[Trace], band: str) -> SeedCurve:
     """Return the curve through the means of the runs that have the same value of the setting."""
     points = []
-    for place in sorted({one.x[0] for one in results}):
-        points.append(_curve(name, [one for one in results if one.x[0] == place], "round", band))
+    places = sorted({one.x[0] for one in results})
+    for place in places:
+        points.append(mean_per_evaluation(name, [one for one in results if one.x[0] == place], band))
     return SeedCurve(
         name,
-        x=np.concatenate([point.x for point in points]),
+        x=np.array(places),
         mean=np.concatenate([point.mean for point in points]),
         low=np.concatenate([point.low for point in points]),
         high=np.concatenate([point.high for point in points]),
@@ -180,36 +268,6 @@ def _curve_over_setting(name: str, results: Sequence[Trace], band: str) -> SeedC
 def _curve(name: str, traces: Sequence[Trace], x: str, band: str) -> SeedCurve:
     if x not in X_COLUMNS:
         return _curve_over_setting(name, traces, band)
-    if found := mean_curve(name, traces, band):
-        return found
-    raise BadInput(f"--x {x}: the runs of {name or 'all seeds'} have no part in common; use --x round")
-
-
-def _conditions(runs: Sequence[dict[str, Cell]]) -> tuple[str, list[str], list[str]]:
-    """Return a title for the labels, the label of each run, and the settings that differ without being named.
-
-    Runs that differ only in their seed have the same label. Labels are the names of the experiments if each
-    condition has its own; otherwise as few settings as tell all conditions apart.
-    """
-    names = [str(run.pop("name", "")) for run in runs]
-    for run in runs:
-        run.pop(SEED, None)
-    conditions = [tuple(run.values()) for run in runs]
-    if 1 < len(set(names)) == len(set(conditions)) == len(set(zip(names, conditions, strict=True))):
-        return "", names, []
-    keys: list[str] = []
-    for key in runs[0]:
-        if _count(runs, [*keys, key]) > _count(runs, keys):
-            keys.append(key)
-    labels = [", ".join(_text(run[key]) for key in keys) for run in runs]
-    unnamed = [key for key in runs[0] if key not in keys and _count(runs, [key]) > 1]
-    return ", ".join(map(title_of, keys)), labels, unnamed
-
-
-def _text(value: Cell) -> str:
-    return "-" if value is None else label(value).replace("_", " ")
-
-
-def _count(runs: Sequence[dict[str, Cell]], keys: Sequence[str]) -> int:
-    """Return how many combinations of values these settings have."""
-    return len({tuple(run[key] for key in keys) for run in runs})
+    has_values = all(trace.x.size for trace in traces)
+    found = mean_curve(name, traces, band) if has_values else None
+    return found or mean_per_evaluation(name, traces, band)

@@ -1,6 +1,7 @@
 """Figure for a paper: curves of several conditions with their bands, in the width of a column or a page."""
 
-from collections.abc import Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -19,37 +20,19 @@ from coordinator.results.figures.drawing import (
     log_scale_if_wide,
     save_whole,
 )
-from coordinator.results.history.frames import ROUND_COLUMNS
-from coordinator.results.history.history import MEAN_MODEL
-from hearsay.sweeps.analysis.curves import CONSENSUS, X_COLUMNS, Curves
+from hearsay.sweeps.analysis.bands import SeedCurve
+from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves, Seed
+from hearsay.sweeps.analysis.headings import column_heading, heading
 from hearsay.sweeps.analysis.quantities import interval_note
 from protocol.errors import BadInput
 from protocol.experiment.files.explain import title_of
-from protocol.radio.analog_values import ACTIVE_NMSE, ERRORS, MSE, NMSE
+from protocol.radio.analog_values import ERRORS
 
 SIZES_IN = {"column": (3.5, 2.1), "page": (7.16, 2.4)}
 """Width, and height without legend, in inches; the widths are those of IEEE journals."""
 FORMATS = ("pdf", "svg", "png")
 MAX_CURVES = 2 * len(COLOURS)
 """Curves of one colour differ in both dashes and markers."""
-LABELS = {
-    "round": "Round",
-    "battery_joules": "Battery charge (J)",
-    "harvested_joules": "Harvested energy (J)",
-    "air_s": "Simulated time (s)",
-    "joules": "Energy of all devices (J)",
-    "wall_s": "Wall-clock time (s)",
-    "loss": "Training loss",
-    CONSENSUS: "Consensus distance",
-    MSE: "Aggregation error (MSE)",
-    NMSE: "Aggregation error (NMSE)",
-    ACTIVE_NMSE: "NMSE without silent senders",
-    "trains": "Share of devices that train",
-    "sends": "Share of devices that send",
-    "tx_power_dbm": "Transmit power (dBm)",
-    "band_share": "Share of the band",
-    "bits": "Bits",
-}
 
 
 @contextmanager
@@ -99,31 +82,46 @@ def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     if log_x:
         axes.set_xscale("log")
         axes.xaxis.set_major_formatter("{x:g}")
-    axes.set_xlabel(_label(found.x) if found.x in X_COLUMNS else title_of(found.x), parse_math=False)
-    axes.set_ylabel(_label(found.y), parse_math=False)
-    if len(found.curves) > 1:
-        _add_legend(figure, axes, found.title)
+    x_label = column_heading(found.x) if found.x in X_COLUMNS else heading(title_of(found.x))
+    axes.set_xlabel(x_label, parse_math=False)
+    axes.set_ylabel(column_heading(found.y), parse_math=False)
+    if any(curve.label for curve in found.curves):
+        _add_legend(figure, axes, found)
     save_whole(figure, path)
 
 
 def caption(found: Curves) -> str:
     """Return what a reader of the figure must know about its curves."""
-    notes = [interval_note(curve.num_runs for curve in found.curves)]
+    counts = [count for _, seeds in found.rows for count in _num_seeds(seeds)]
+    notes = [interval_note(counts, found.band)]
     if found.band == "device":
         notes = ["mean and range over devices and seeds"]
-    if found.x not in X_COLUMNS:
+    if found.x in X_COLUMNS:
+        notes += _averaging_notes(found.curves)
+    else:
         notes.append("means over all rounds" if found.y in ERRORS else "values at the end of each run")
-    if any(np.isnan(curve.mean).any() for curve in found.curves):
+    if any(np.isnan(curve.mean).any() or not curve.x.size for curve in found.curves):
         notes.append("points with a run that diverged are left out")
-    if found.has_both_scores:
-        notes.append(
-            'runs with training.evaluate = "mean" show the averaged model, others the mean over devices'
-        )
+    if any(np.isinf(curve.x).any() for curve in found.curves):
+        notes.append(f"points with {found.x} = inf are left out")
     if any(curve.is_cut for curve in found.curves):
         notes.append("each curve ends where its first run ends or diverges")
-    if found.unnamed:
-        notes.append(f"curves also differ in {', '.join(found.unnamed)}")
-    return "; ".join(notes)
+    return "; ".join([*notes, *found.notes, *found.faults])
+
+
+def _num_seeds(seeds: Sequence[Seed]) -> Iterable[int]:
+    """Return the number of runs at each place of a curve."""
+    return Counter(seed.member.place for seed in seeds if seed.trace).values()
+
+
+def _averaging_notes(curves: Sequence[SeedCurve]) -> list[str]:
+    """Return how the seeds were averaged, with the curves if that differs between them."""
+    labels = defaultdict[str, list[str]](list)
+    for curve in curves:
+        if curve.num_runs > 1:
+            how = "after linear interpolation" if curve.is_interpolated else "per evaluation"
+            labels[f"seeds are averaged {how}"].append(curve.label)
+    return [f"{how} ({', '.join(named)})" if len(labels) > 1 else how for how, named in labels.items()]
 
 
 def _draw_curves(axes: Axes, found: Curves) -> None:
@@ -139,7 +137,6 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
             marker=MARKERS[number % len(MARKERS)],
             markersize=3.2,
             markevery=(0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None,
-            label=curve.label,
             zorder=3,
         )
         if len(curve.x) > 1:
@@ -156,7 +153,7 @@ def _scale(axes: Axes, found: Curves) -> None:
     means = np.concatenate([curve.mean for curve in found.curves])
     means = means[np.isfinite(means)]
     if not means.size:
-        raise BadInput(f"--y {found.y}: every point has a run that diverged; plot the curves with --x round")
+        raise BadInput(f"--y {found.y}: every point has a run that diverged; try --x round, or another --y")
     if found.is_error and means.max() > 0:
         least = 0.7 * means[means > 0].min()  # bands that end at or below 0 need no space
         axes.set_ylim(bottom=max(axes.get_ylim()[0], least))
@@ -166,28 +163,22 @@ def _scale(axes: Axes, found: Curves) -> None:
         axes.set_ylim(max(low, 0), min(high, 1.02))
 
 
-def _label(column: str) -> str:
-    """Return a column of `rounds` as the label of an axis."""
-    if column.startswith(MEAN_MODEL):
-        return f"{_label(column.removeprefix(MEAN_MODEL))}, averaged model"
-    words = column.removeprefix("test_").replace("_", " ")
-    return LABELS.get(column) or (words.capitalize() if column in ROUND_COLUMNS else f"Test {words}")
-
-
-def _add_legend(figure: Figure, axes: Axes, title: str) -> None:
+def _add_legend(figure: Figure, axes: Axes, found: Curves) -> None:
     """Add a legend above the panel, with as many columns as fit; the figure grows by its height."""
-    handles, labels = axes.get_legend_handles_labels()
+    labels = [curve.label for curve in found.curves]
     for num_columns in range(len(labels), 0, -1):
         legend = figure.legend(
-            handles,
-            labels,
-            title=title[:1].upper() + title[1:],
+            axes.get_lines(),
+            [""] * len(labels),  # matplotlib would omit a label that begins with an underscore
+            title=heading(found.title),
             loc="outside upper center",
             ncols=num_columns,
             frameon=False,
             handlelength=2.8,
             columnspacing=1.2,
         )
+        for text, label in zip(legend.get_texts(), labels, strict=True):
+            text.set_text(label)
         for text in (legend.get_title(), *legend.get_texts()):
             text.set_parse_math(False)
         size = legend.get_window_extent()

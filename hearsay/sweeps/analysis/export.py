@@ -35,7 +35,7 @@ def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[P
             files.append(out / f"{name}.{form}")
             with atomic_file(files[-1]) as draft:
                 if form == "csv":
-                    _as_cells(frame).to_csv(draft, index=False)
+                    as_cells(frame).to_csv(draft, index=False)
                 else:  # a column has one type there, and local_steps may be 5 or adaptive
                     mixed = [name for name in frame if infer_dtype(frame[name]).startswith("mixed")]
                     frame.astype(dict.fromkeys(mixed, "string")).to_parquet(draft, index=False)
@@ -44,7 +44,7 @@ def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[P
     return files
 
 
-def _as_cells(frame: DataFrame) -> DataFrame:
+def as_cells(frame: DataFrame) -> DataFrame:
     """Return a table in which a spreadsheet takes no name and no text for a formula."""
     frame = frame.copy(deep=False)
     for name in frame.select_dtypes(exclude=["number", "bool"]).columns:

@@ -89,10 +89,12 @@ def axis_label(key: str) -> str:
     return f"{key} [{unit}]" if unit else key
 
 
-def interval_note(num_runs: Iterable[int]) -> str:
-    """Return a caption about means and intervals, each over a number of runs."""
+def interval_note(num_runs: Iterable[int], band: str = "seed") -> str:
+    """Return a caption about means with intervals, or with band "std" deviations, over numbers of runs."""
     numbers = sorted(set(num_runs) - {0})
     if not numbers or numbers[-1] == 1:
         return "one seed: no interval"
     n = str(numbers[0]) if len(numbers) == 1 else f"{numbers[0]} to {numbers[-1]}"
+    if band == "std":
+        return f"mean and standard deviation, n = {n} seeds"
     return f"mean and {100 * CONFIDENCE:g} % interval by Student's t, n = {n} seeds"

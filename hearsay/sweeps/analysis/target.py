@@ -27,7 +27,11 @@ def parse_target(text: str | None) -> float | None:
 
 def check_target(target: float | None, experiments: Iterable[Experiment]) -> None:
     """Raise BadInput for a target that no accuracy can reach."""
-    has_accuracy = all(one.classifies for one in experiments)
+    check_accuracy(target, has_accuracy=all(one.classifies for one in experiments))
+
+
+def check_accuracy(target: float | None, *, has_accuracy: bool) -> None:
+    """Raise BadInput for a target above 1 if the score is an accuracy."""
     if target is not None and target > 1 and has_accuracy:
         raise BadInput(f"--target {target:g}: an accuracy is at most 1; write 0.9 for 90 %")
 

@@ -1,0 +1,40 @@
+"""The names of quantities and settings on the axes of a figure and in the head of a table."""
+
+from coordinator.results.history.frames import ROUND_COLUMNS
+from coordinator.results.history.history import MEAN_MODEL
+from hearsay.sweeps.analysis.curves import CONSENSUS
+from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
+
+LABELS = {
+    "round": "Round",
+    "battery_joules": "Battery charge (J)",
+    "harvested_joules": "Harvested energy (J)",
+    "air_s": "Simulated time (s)",
+    "joules": "Energy of all devices (J)",
+    "bytes": "Bytes sent by all devices",
+    "wall_s": "Wall-clock time (s)",
+    "loss": "Training loss",
+    CONSENSUS: "Consensus distance",
+    MSE: "Aggregation error (MSE)",
+    NMSE: "Aggregation error (NMSE)",
+    ACTIVE_NMSE: "NMSE without silent senders",
+    "trains": "Share of devices that train",
+    "sends": "Share of devices that send",
+    "tx_power_dbm": "Transmit power (dBm)",
+    "band_share": "Share of the band",
+    "bits": "Bits",
+}
+
+
+def column_heading(column: str) -> str:
+    """Return a column of `rounds` as the label of an axis."""
+    if column.startswith(MEAN_MODEL):
+        return f"{column_heading(column.removeprefix(MEAN_MODEL))}, averaged model"
+    words = column.removeprefix("test_").replace("_", " ")
+    return LABELS.get(column) or (words.capitalize() if column in ROUND_COLUMNS else f"Test {words}")
+
+
+def heading(title: str) -> str:
+    """Return the title of a setting as a legend, an axis or a table shows it."""
+    words = " ".join(word.upper() if word in ("snr", "ber", "cpu") else word for word in title.split(" "))
+    return words[:1].upper() + words[1:]

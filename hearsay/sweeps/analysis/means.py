@@ -1,0 +1,95 @@
+"""The numbers of `hearsay table`: for each curve and value of a setting, the mean result of the seeds."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from math import nan
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+
+from hearsay.sweeps.analysis.bands import spread
+from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves, Seed, read_curves
+from hearsay.sweeps.analysis.frames import runs_in
+from hearsay.sweeps.analysis.quantities import interval_note
+from hearsay.sweeps.analysis.target import check_accuracy, costs_to, parse_target
+from hearsay.sweeps.points.record import ToTarget
+from protocol.errors import BadInput, nearest
+from protocol.radio.analog_values import ERRORS
+
+SPREADS = {"std": "std", "seed": "half_width"}
+"""The column of each band."""
+
+
+@dataclass(frozen=True)
+class Means:
+    """A table of means over seeds."""
+
+    frame: pd.DataFrame
+    """One row per cell, with the columns that `hearsay.table` describes."""
+    curves: Curves
+    target: float | None
+    notes: Sequence[str]
+
+
+def read_means(
+    folders: Sequence[Path],
+    *,
+    x: str,
+    y: str,
+    band: str,
+    labels: Sequence[str] | Mapping[str, str],
+    target: str | None,
+) -> Means:
+    """Read the table of runs and sweeps, with the arguments of `read_curves`; raises BadInput."""
+    if band not in SPREADS:
+        raise BadInput(f"--band {band}: {nearest(band, SPREADS)}")
+    if x in X_COLUMNS:
+        raise BadInput(f"--x {x}: a table has final results; name a setting, or use --target for costs")
+    score = parse_target(target)
+    runs = [run for folder in folders for run in runs_in(folder)]
+    found = read_curves(runs, x=x, y=y, band=band, labels=labels)
+    summaries = [seed.member.run.summary for _, seeds in found.rows for seed in seeds]
+    check_accuracy(score, has_accuracy={one.score.name for one in summaries if one} == {"accuracy"})
+    rows = []
+    for name, seeds in found.rows:
+        axes = {key: value for seed in seeds for key, value in seed.member.axes.items()}
+        places = {seed.member.place for seed in seeds}
+        for place in sorted(one for one in places if isinstance(one, int | float)) if x else [None]:
+            cell = [seed for seed in seeds if seed.member.place == place]
+            where = {"curve": name, **axes, **({x: place} if x else {})}
+            rows.append(where | {"metric": found.y} | _cell(cell, score))
+    frame = pd.DataFrame(rows)
+    notes = [
+        interval_note(frame["num_seeds"], band),
+        "means over all rounds" if found.y in ERRORS else "values at the end of each run",
+    ]
+    if score is not None:
+        notes.append(f"costs until the score first reaches {score:g} are given only if all seeds reach it")
+    return Means(frame, found, score, [*notes, *found.notes, *found.faults])
+
+
+def _cell(seeds: Sequence[Seed], target: float | None) -> dict[str, object]:
+    runs = [seed.member.run for seed in seeds if seed.trace]
+    results = [seed.trace.over_devices[0, 0] for seed in seeds if seed.trace]
+    faults = dict.fromkeys(fault for seed in seeds for fault in seed.faults)
+    cell: dict[str, object] = {**_statistics(results, "mean", ""), "num_seeds": len(runs)}
+    cell["faults"] = ", ".join(faults)
+    if counts := [count for run in runs if (count := getattr(run.point, "num_candidates", None))]:
+        cell["num_candidates"] = max(counts)
+    for run in runs[:1]:  # the seeds of a cell have the same settings
+        cell |= {f"{key} (tuned)": value for key, value in run.tuned.items()}
+    if target is not None:
+        costs = [costs_to(target, run.folder) for run in runs]
+        cell["num_reached"] = sum(cost is not None for cost in costs)
+        for name in ToTarget._fields:
+            # The mean of only those seeds that were fast enough would be too low.
+            cell |= _statistics([getattr(cost, name, None) for cost in costs], name, f"{name}_")
+    return cell
+
+
+def _statistics(values: Sequence[float | None], name: str, prefix: str) -> dict[str, float]:
+    """Return the mean under a name, and both spreads with a prefix; all are NaN if any value is absent."""
+    numbers = np.array(values or [nan], dtype=float)
+    spreads = {prefix + column: spread(numbers, band) for band, column in SPREADS.items()}
+    return {name: float(numbers.mean()), **spreads}
