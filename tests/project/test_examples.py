@@ -88,6 +88,7 @@ ENOUGH = {
     "regression.toml": ["rounds=16", ONE_PROCESS],
     "learning.toml": ["rounds=8"],
     "sites.toml": ["rounds=25", ONE_PROCESS],
+    "experiment.toml": ["variant=Ours", ONE_PROCESS],
     "har.toml": ["rounds=14", "devices=4", ONE_PROCESS],
 }
 

@@ -75,6 +75,8 @@ def test_example_with_a_wheel(tmp_path):
     assert not list(installed.glob("hearsay/bundled/docs/*.py"))
     python("-P", "-m", "coordinator", "init", "--example", "notebook")
     assert (mine / "study.ipynb").read_bytes() == (ROOT / "examples/study.ipynb").read_bytes()
+    python("-P", "-m", "coordinator", "init", "paper", "--example", "paper")
+    assert (mine / "paper/README.md").read_bytes() == (ROOT / "examples/paper/README.md").read_bytes()
     python("-P", "-m", "coordinator", "init", "--example", "har")
     short = "--set=rounds=1", "--set=devices=2", "--set=training.local_steps=1"
     shown = python("-P", "-m", "coordinator", "run", "experiment.toml", *short, "--no-figure")

@@ -15,6 +15,7 @@ from hearsay.cli.init.examples import (
     DEFAULT,
     NOTEBOOK,
     NOTEBOOK_FILE,
+    README,
     SCRIPT_FILE,
     SCRIPTS,
     SITES,
@@ -79,7 +80,7 @@ def init(
     Example: hearsay init study --data measurements.csv --label species
     """
     with report_errors(result_on_stdout=False):
-        from hearsay.cli.init.comments import FOOT, SCRIPT_FOOT, commented
+        from hearsay.cli.init.comments import FOOT, SHORT_FOOT, commented
 
         if data and example:
             raise BadInput("--example: cannot be combined with --data; leave out one of them")
@@ -106,9 +107,14 @@ def init(
         command = commands.get(example.removesuffix(".toml"), "run")
         if data and _lacks_tables(data, text):
             command = "invite"
-        files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
+        has_readme = README in files
+        foot = SHORT_FOOT if command == "launch" or has_readme else FOOT
+        files = {FILE: commented(text, foot).encode()} | files
         _write_new(folder, files)
         _report_written(folder, list(files))
+        if has_readme:
+            typer.echo(f"next: run the commands of {folder / README} in its folder")
+            return
         script = ["--", "python", str(folder / SCRIPT_FILE)] if command == "launch" else []
         typer.echo(f"next: hearsay {command} {shlex.join([str(folder / FILE), *script])}")
 

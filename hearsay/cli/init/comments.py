@@ -7,8 +7,8 @@ from protocol.experiment.files.descriptions import summary
 MAX_WORDS = 12
 """A setting whose summary is longer gets no comment; `hearsay docs` explains it."""
 COLUMN = 26
-SCRIPT_FOOT = "\n# `hearsay docs NAME` explains a setting, and `hearsay docs settings` lists all.\n"
-FOOT = f"""{SCRIPT_FOOT}\
+SHORT_FOOT = "\n# `hearsay docs NAME` explains a setting, and `hearsay docs settings` lists all.\n"
+FOOT = f"""{SHORT_FOOT}\
 #   hearsay plan experiment.toml                      predict energy and time
 #   hearsay run experiment.toml --compare isolated    run, and compare with local training
 """

@@ -1,5 +1,6 @@
 """The experiment files that come with Hearsay."""
 
+from collections.abc import Iterable
 from pathlib import Path
 
 from protocol.errors import BadInput, nearest
@@ -12,6 +13,10 @@ SITES = "sites"
 SCRIPT_FILE = "train.py"
 SCRIPTS = {"script": (), "grpo": (), "flower": ("adapter.py", "client_app.py")}
 """The examples for `hearsay launch`, with the files that their script imports."""
+PAPER = "paper"
+README = "README.md"
+PAPER_FILES = ("ours.py", README)
+"""The files of that example besides its experiment. Only one variant reads the first."""
 NOTEBOOK = "notebook"
 NOTEBOOK_FILE = EXAMPLES / "study.ipynb"
 
@@ -21,6 +26,7 @@ def examples() -> dict[str, Path]:
     files = {file.stem: file for folder in (EXPERIMENTS, EXAMPLES) for file in folder.glob("*.toml")}
     files |= {f"lab-{file.stem}": file for file in EXAMPLES.glob("lab/*.toml")}
     files |= {name: EXAMPLES / name / "network.toml" for name in SCRIPTS}
+    files[PAPER] = EXAMPLES / PAPER / "experiment.toml"
     files.pop("repeats", None)  # the former name of retransmissions
     return dict(sorted(files.items()))
 
@@ -37,10 +43,11 @@ def read_example(name: str) -> tuple[str, dict[str, bytes]]:
     file = examples().get((name or DEFAULT).removesuffix(".toml").replace("_", "-"))
     if file is None:
         raise BadInput(f"--example {name}: no such example; {nearest(name, [*examples(), NOTEBOOK])}")
-    experiments = load_stages(file).values() or [load(file)]
+    if file.parent == EXAMPLES / PAPER:
+        return _read_unchanged(file, PAPER_FILES)
     if file.name == "network.toml":
-        names = [SCRIPT_FILE, *SCRIPTS[file.parent.name]]
-        return file.read_text(encoding="utf-8"), {one: file.with_name(one).read_bytes() for one in names}
+        return _read_unchanged(file, [SCRIPT_FILE, *SCRIPTS[file.parent.name]])
+    experiments = load_stages(file).values() or [load(file)]
     needed = [
         Path(of_device(one, device))
         for experiment in experiments
@@ -52,3 +59,8 @@ def read_example(name: str) -> tuple[str, dict[str, bytes]]:
         text = with_best_method(text)
     text = with_new_defaults(text, experiments, DEFAULT_RECIPE if file.stem == DEFAULT else ())
     return text, {one.name: one.read_bytes() for one in needed if one.is_file()}
+
+
+def _read_unchanged(file: Path, names: Iterable[str]) -> tuple[str, dict[str, bytes]]:
+    """Return the text of an example without new defaults, and these files beside it."""
+    return file.read_text(encoding="utf-8"), {one: file.with_name(one).read_bytes() for one in names}

@@ -10,7 +10,7 @@ import pytest
 from sklearn.datasets import load_wine
 
 from hearsay.cli.init.comments import commented
-from hearsay.cli.init.examples import SCRIPTS, examples
+from hearsay.cli.init.examples import PAPER, SCRIPTS, examples
 from node.commands.describe import describe
 from node.workloads.encoders.advice import advise
 from protocol.experiment.base.site_files import of_device
@@ -29,7 +29,7 @@ def experiments(file):
     return list(load_stages(file).values()) or [load(file)]
 
 
-@pytest.mark.parametrize("name", sorted(examples().keys() - SCRIPTS.keys()))
+@pytest.mark.parametrize("name", sorted(examples().keys() - {*SCRIPTS, PAPER}))
 def test_example_is_whole(name, tmp_path):
     assert init(tmp_path, "--example", name).exit_code == 0
     file = tmp_path / "experiment.toml"
@@ -54,6 +54,14 @@ def test_example_for_scripts(tmp_path, monkeypatch):
     written = load(tmp_path / "experiment.toml")
     assert (written.has_script, written.device.cycles_per_sample) == (True, "auto")
     assert "hearsay.shard" in (tmp_path / "train.py").read_text()
+
+
+def test_example_for_a_paper(tmp_path):
+    assert init(tmp_path, "--example", PAPER).stdout.endswith(f"{tmp_path / 'README.md'} in its folder\n")
+    assert {file.name for file in tmp_path.iterdir()} == {"experiment.toml", "ours.py", "README.md"}
+    file = tmp_path / "experiment.toml"
+    assert tomllib.loads(file.read_text()) == tomllib.loads(examples()[PAPER].read_text())
+    assert load(file, ["variant=Ours"]).aggregation.method == f"{tmp_path / 'ours.py'}:Ours"
 
 
 def test_default(tmp_path, monkeypatch):
