@@ -212,7 +212,7 @@ def read_parameters(name: str, folder: Path) -> set[str] | None:
     if header := _header(name, folder):
         return None if header.parameters is None else set(header.parameters)
     function = name.rpartition(":")[2]
-    source = next(_sources(name, folder), ast.Module([], []))
+    source = next(parsed_sources(name, folder), ast.Module([], []))
     if _is_plain_method(function, source):
         return set()
     body = source.body
@@ -236,7 +236,7 @@ def read_keywords(name: str, folder: Path) -> set[str]:
     if header := _header(name, folder):
         return set(header.keywords)
     found = set[str]()
-    for node in (node for source in _sources(name, folder) for node in ast.walk(source)):
+    for node in (node for source in parsed_sources(name, folder) for node in ast.walk(source)):
         match node:
             case ast.arg(arg=word) | ast.AnnAssign(target=ast.Name(id=word)) | ast.Constant(value=str(word)):
                 found.add(word)
@@ -264,7 +264,7 @@ def _header(name: str, folder: Path) -> Header | None:
     return None
 
 
-def _sources(name: str, folder: Path) -> Iterator[ast.Module]:
+def parsed_sources(name: str, folder: Path) -> Iterator[ast.Module]:
     """Yield the parsed file of a component, then the user's files that it imports, as far as they parse."""
     module = name.rpartition(":")[0]
     with suppress(BadInput, ImportError, OSError, SyntaxError, ValueError):

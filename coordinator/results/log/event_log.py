@@ -214,9 +214,16 @@ def _is_locked(file: Path) -> bool:
 
 def drop_events(folder: Path, is_kept: Callable[[Event], bool]) -> None:
     """Remove events from the log of a run that is not under way; raises BadInput or OSError."""
+    edit_events(folder, lambda event: event if is_kept(event) else None)
+
+
+def edit_events(folder: Path, edit: Callable[[Event], Event | None]) -> None:
+    """Replace each event by the result of `edit`, or remove it for None; otherwise like `drop_events`."""
 
     def kept(lines: Iterable[bytes]) -> Iterator[bytes]:
-        return (line for line, event in _parse(lines, folder) if is_kept(event))
+        for line, event in _parse(lines, folder):
+            if (edited := edit(event)) is not None:
+                yield line if edited is event else edited.model_dump_json().encode() + b"\n"
 
     with (
         _open_newest(folder) as log,
@@ -226,7 +233,7 @@ def drop_events(folder: Path, is_kept: Callable[[Event], bool]) -> None:
         new.writelines(kept(line for line in log or () if line.endswith(b"\n")))
     for number in range(count_parts(folder), 0, -1):  # from the end, so that an interruption leaves no gap
         part = part_file(folder, number)
-        if not all(is_kept(event) for _, event in _parse(read_part(part), folder)):
+        if not all(edit(event) is event for _, event in _parse(read_part(part), folder)):
             write_part(part, kept(read_part(part)))
 
 

@@ -2,7 +2,8 @@
 
 import json
 import os
-from collections.abc import Iterator
+from ast import literal_eval
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from functools import cache
 from hashlib import file_digest, sha256
@@ -25,6 +26,8 @@ INPUTS = "inputs.json"
 MODELS = ("model.start_from", "task.teacher", "model.name", "data.encoder_model")
 MAX_HASHED_BYTES = 2**30
 """Larger inputs are compared by the sizes and modification times of their files."""
+MAX_NAMES = 1000
+"""Names that are stored of the files in a folder to which the points also write."""
 Stamps: TypeAlias = tuple[tuple[Path, int, int, int], ...]
 """Path, size, and times of modification and of change of each file."""
 
@@ -35,7 +38,7 @@ def find_inputs(experiment: Experiment, script: UserScript | None, folder: Path)
     found = {key: file for key, file in files_read(experiment).items() if key in MODELS}
     modules = {key: name.rpartition(":")[0] for key, name in own.items() if not file_of(name)}
     guessed = {key: unimported_file(module) for key, module in modules.items()}
-    for section in by_section(own).keys() - {"data", "log"}:
+    for section in by_section(own).keys() - {"log", "data" if "data.kind" in own else ""}:
         for name, value in options_of(experiment, section).items():
             texts = (one for one in (value if isinstance(value, list) else [value]) if isinstance(one, str))
             guessed |= {f"{section}.{name} = {one}": Path(experiment.folder, one) for one in texts if one}
@@ -54,25 +57,30 @@ def recorded(inputs: dict[str, Path], folder: Path, planned_ns: int) -> Iterator
     before = {key: _stamps(path) for key, path in inputs.items()}
     hashes = {key: _hash(inputs[key], stamps) for key, stamps in before.items()}
     yield
-    read: dict[str, str | tuple[str, int]] = {}
+    read: dict[str, str | tuple[str | int, ...]] = {}
     for key, path in inputs.items():
         if key in MODELS or _stamps(path) == before[key]:
             read[key] = hashes[key]
-        elif older := _older(
-            _stamps(path), planned_ns
-        ):  # newer files are outputs or caches of the sweep's points
-            read[key] = _hash(path, older), planned_ns
+        elif older := _older(_stamps(path), planned_ns):  # newer files are outputs or caches of the points
+            names = [os.path.relpath(one[0], path) for one in older[:MAX_NAMES]]  # a copy may lose the times
+            read[key] = _hash(path, older), planned_ns, *names
     write_whole(folder / INPUTS, json.dumps(read, indent=2) + "\n")
 
 
-def has_same_inputs(inputs: dict[str, Path], folder: Path) -> bool:
-    """Say whether a finished point has read these inputs as they are now; raises OSError or ValueError."""
+def has_same_inputs(inputs: dict[str, Path], folder: Path, moved: Callable[[str], str] = str) -> bool:
+    """Say whether a finished point has read these inputs as they are now; raises OSError or ValueError.
+
+    moved: returns a text with the place that its absolute path has if that has moved with the point.
+    """
     stored = read_object(folder / INPUTS) if (folder / INPUTS).exists() else None
+    if stored:
+        stored = {_moved_key(key, moved): value for key, value in stored.items()} | stored
     for key in inputs.keys() & (MODELS if stored is None else stored):
         stamps = _stamps(inputs[key])
         if stored and stamps:
-            digest, until_ns = stored[key] if isinstance(stored[key], list) else (stored[key], inf)
-            has_changed = digest != _hash(inputs[key], _older(stamps, until_ns))
+            digest, until_ns, *names = stored[key] if isinstance(stored[key], list) else (stored[key], inf)
+            older = _older(stamps, until_ns, {inputs[key] / name for name in names})
+            has_changed = digest != _hash(inputs[key], older)
             if not has_changed and until_ns < inf:
                 note(
                     f"note: {folder.parent}: the points write to {key}, so files added there are not compared"
@@ -87,6 +95,11 @@ def has_same_inputs(inputs: dict[str, Path], folder: Path) -> bool:
     return True
 
 
+def _moved_key(key: str, moved: Callable[[str], str]) -> str:
+    is_argument = key.startswith(("'", '"'))
+    return ascii(moved(literal_eval(key))) if is_argument else moved(key)
+
+
 def _stamps(path: Path) -> Stamps:
     run = last_stage(path)
     if any(run.glob("device-*.safetensors")):  # reports and figures change nothing
@@ -97,8 +110,9 @@ def _stamps(path: Path) -> Stamps:
     return tuple((file, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for file, one in found)
 
 
-def _older(stamps: Stamps, until_ns: float) -> Stamps:
-    return tuple(one for one in stamps if one[2] < until_ns)
+def _older(stamps: Stamps, until_ns: float, known: Collection[Path] = ()) -> Stamps:
+    """Return the stamps of the files that are older than a time, or are known to have been."""
+    return tuple(one for one in stamps if one[2] < until_ns or one[0] in known)
 
 
 def _files_in(root: Path) -> Iterator[Path]:
