@@ -13,6 +13,7 @@ import torch
 from numpy.random.mtrand import get_bit_generator, set_bit_generator
 
 from node.host.turns import current_turn, of_worker, once
+from node.learning.global_state.held_generators import held_generator
 from node.learning.global_state.module_variables import (
     Variables,
     copy_variables,
@@ -89,6 +90,15 @@ def separate_variables(stage: str, experiment: Experiment) -> None:
             if key == "data.kind" or not is_object(file_of(name))  # each device loads the other objects
         )
         snapshots[stage] = copy_variables(turn.own.variables)
+        if experiment.devices > 1 and (generator := held_generator()):
+            once(_warn_of_generator, generator)
+
+
+def _warn_of_generator(generator: str) -> None:
+    warn(
+        f"the devices of a worker share {generator}, and may draw the same numbers; use the global "
+        "generators, which are seeded for each device, or set resources.devices_per_process = 1"
+    )
 
 
 class SharedArrays:

@@ -15,6 +15,7 @@ from copy import copy, deepcopy
 from functools import partial
 from itertools import count, cycle
 from operator import is_
+from pathlib import Path
 from types import (
     BuiltinMethodType,
     CellType,
@@ -40,6 +41,12 @@ STATEFUL = (
     *(torch.nn.Module, torch.optim.Optimizer, torch.optim.lr_scheduler.LRScheduler, count, cycle),
     *(torch.Generator, np.random.Generator, np.random.RandomState, random.Random),
 )
+GLOBAL_GENERATORS = (
+    random.random.__self__,  # type: ignore[attr-defined]
+    np.random.mtrand._rand,
+    torch.default_generator,
+)
+"""A worker swaps the states of these, so variables that refer to them need no copies."""
 MAX_COPIED_ITEMS = 1000
 """Longer containers, with those in them, count as data, and are shared."""
 BYTES_PER_ITEM = 256
@@ -51,6 +58,11 @@ _UNSET = object()
 def users_modules() -> list[ModuleType]:
     """Return the modules of the users' files that this process has imported."""
     return [module for name, module in sys.modules.copy().items() if name.startswith(PREFIX)]
+
+
+def variable_title(name: str, scope: dict[str, Any]) -> str:
+    """Return how messages name a variable of a module."""
+    return f"the variable {name} of {Path(scope.get('__file__') or 'a package').name}"
 
 
 def find_variables(others: Iterable[dict[str, Any]]) -> Variables:
@@ -122,7 +134,7 @@ class VariableCopier:
 
     def __init__(self, source: Variables) -> None:
         self._source = source
-        self._copies: dict[int, Any] = {}
+        self._copies: dict[int, Any] = {id(generator): generator for generator in GLOBAL_GENERATORS}
         self.variables: Variables = {}
         self.shared: list[Any] = []
 
@@ -158,7 +170,7 @@ class VariableCopier:
             )
             self._copies[id(value)] = partial(function, *arguments, **keywords)
             vars(self._copies[id(value)]).update(vars(value))
-        elif isinstance(value, MethodType) and _is_users(type(value.__self__)):
+        elif isinstance(value, MethodType) and is_users_class(type(value.__self__)):
             return MethodType(value.__func__, self.copied(value.__self__, max_items))
         elif isinstance(value, _METHODS) and id(value.__self__) in self._copies:
             own = self._copies[id(value.__self__)]
@@ -170,9 +182,11 @@ class VariableCopier:
         elif isinstance(value, FunctionType | staticmethod | classmethod):
             self._function(value, max_items)
         elif isinstance(value, type):
-            for one in filter(_is_users, value.__mro__):
+            for one in filter(is_users_class, value.__mro__):
                 self.enter(one, MAX_COPIED_ITEMS)
-        elif max_items > 10 and (isinstance(value, SimpleNamespace | Namespace) or _is_users(type(value))):
+        elif max_items > 10 and (
+            isinstance(value, SimpleNamespace | Namespace) or is_users_class(type(value))
+        ):
             self.copied(type(value), max_items)
             self.enter(value, max_items * 3 // 4)  # a long list or chain of instances is data
         return self._copies.get(id(value), value)
@@ -206,7 +220,8 @@ def _is_named_tuple(value: object) -> bool:
     return isinstance(value, tuple) and hasattr(value, "_make")
 
 
-def _is_users(kind: type) -> bool:
+def is_users_class(kind: type) -> bool:
+    """Say whether a class comes from a user's file or object file."""
     return kind in loaded_classes or _is_users_file(getattr(sys.modules.get(kind.__module__), "__file__", ""))
 
 

@@ -188,7 +188,7 @@ def test_frozen_settings_and_the_global_generator_stay_usable():
     }
     [(_, own)] = copy_variables({id(scope): (scope, scope)}).values()
     assert own["settings"] is scope["settings"]
-    assert own["gauss"] is random.gauss
+    assert own["gauss"].__self__ is random.gauss.__self__
     assert own["normal"].__self__ is own["rng"]
 
 

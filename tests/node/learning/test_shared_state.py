@@ -22,6 +22,7 @@ from pathlib import Path
 from random import gauss
 from numpy import concatenate
 from numpy.random import normal
+from scipy.stats import norm
 from torch import nn, tanh
 from torch.nn.functional import relu
 import helper
@@ -29,7 +30,7 @@ import helper
 LOG, HERE, WORD = logging.getLogger(__name__), Path(__file__).parent, re.compile("a")
 Shape, Maybe, Pair = tuple[int, ...], typing.Optional[int], namedtuple("Pair", "a b")
 WIDTHS, NAMES, KINDS = (16, (8, 4)), frozenset("ab"), {"relu": nn.ReLU, nn.Tanh: np.tanh}
-RNG, MEAN, LOSS = np.random.default_rng(0), torch.zeros(3), nn.CrossEntropyLoss()
+GLOBAL, MEAN, LOSS = torch.manual_seed(0), torch.zeros(3), nn.CrossEntropyLoss()
 DEVICE, CALLS, ROOT = torch.device("cpu"), [], partial(pow, exp=0.5)
 
 class Kind(enum.Enum):
@@ -41,7 +42,7 @@ class Options:
     layer: type = nn.ReLU
     sizes: list = field(default_factory=list)
 
-OPTIONS = Options()
+OPTIONS, NOISE = Options(), norm(0, 2)
 
 class Base(nn.Module, ABC):
     @abstractmethod
@@ -84,7 +85,7 @@ CASES = {
         "the variable f.n of lab.py",
     ),
     "a default of a dataclass": (
-        "import dataclasses\n@dataclasses.dataclass\nclass A:\n    rng: object = np.random.default_rng(0)",
+        "import dataclasses\n@dataclasses.dataclass\nclass A:\n    mean: object = torch.zeros(3)",
         "pass",
         "the variable A of lab.py",
     ),
@@ -94,6 +95,11 @@ CASES = {
         "the variable NET of lab.py",
     ),
     "an array from a call": ("X = None", "global X; X = np.ones(10**5)", "the variable X of lab.py"),
+    "a generator from a call": (
+        "RNG = None",
+        "global RNG; RNG = torch.Generator()",
+        "the random generator in the variable RNG of lab.py",
+    ),
     "a late import": ("", "import helper", "the variables of helper.py, which a function imports"),
     "a module on the path": (
         "import os, sys\nsys.path.append(os.path.dirname(__file__) + '/lib')\nimport far",
