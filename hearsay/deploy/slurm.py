@@ -29,7 +29,8 @@ def render_slurm(experiment: Experiment, survey: Survey, file: Path, overrides: 
     run = shlex.join(["hearsay", "run", str(file), *settings])
     return f"""\
 #!/bin/bash
-# {experiment.name}: written by `hearsay render slurm`. Options of sbatch replace those in this file.
+# {experiment.name}: written by `hearsay render slurm`. Options of sbatch replace the same ones in this file.
+# To request memory or GPUs by another option, such as --mem, remove their line below: Slurm refuses both.
 #SBATCH --job-name={experiment.name}
 #SBATCH --ntasks={num_workers(experiment)}
 #SBATCH --cpus-per-task={cores}
@@ -39,6 +40,11 @@ def render_slurm(experiment: Experiment, survey: Survey, file: Path, overrides: 
 #SBATCH --requeue
 #SBATCH --open-mode=append
 #SBATCH --signal=B:TERM@{STOP_WALL_S}
+
+if [ -z "$SLURM_JOB_ID" ]; then
+    echo "$0: the script of a single run must be submitted; use sbatch OPTIONS $0" >&2
+    exit 2
+fi
 
 export PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH
 folder=${{1:-runs/{experiment.name}-$SLURM_JOB_ID}}

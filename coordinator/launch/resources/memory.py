@@ -2,13 +2,16 @@
 
 from math import pi
 
-from coordinator.launch.resources.footprint import FORKED_BYTES, footprint, trace_bytes
+from coordinator.launch.describe import fetch, measure_for_workers, survey
+from coordinator.launch.resources.footprint import FORKED_BYTES, footprint, run_limit_bytes, trace_bytes
 from coordinator.launch.resources.host_share import usable_cores
 from coordinator.launch.resources.workers import IN_WORKERS, why_own_processes
+from coordinator.launch.trials import Trials
 from protocol.components.loader import short
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.workers import worker_size
+from protocol.experiment.files.custom_options import device_parts
+from protocol.experiment.workers import with_worker_size, worker_size
 from protocol.host.memory import require_free_memory
 from protocol.host.notes import note
 from protocol.wire.node_calls import Sizes
@@ -36,6 +39,18 @@ def require_memory(experiment: Experiment, sizes: Sizes) -> None:
         f"{where}: {experiment.devices} devices",
         f"use fewer devices, a smaller training.batch_size, or {lighter}",
     )
+
+
+def study_limit_bytes(experiment: Experiment, trials: Trials, *, chooses_workers: bool) -> int:
+    """Return the memory limit for one run of a study on a cluster; raises BadInput or RunError."""
+    found = trials.ask(survey, experiment)
+    uses_workers = chooses_workers and not why_own_processes(experiment)
+    if uses_workers and device_parts(experiment):
+        trials.ask(fetch, experiment)
+        uses_workers = not trials.ask(measure_for_workers, experiment).shared
+    if uses_workers:
+        experiment = with_worker_size(experiment, experiment.devices)
+    return run_limit_bytes(experiment, footprint(experiment, found), found)
 
 
 def suggest_workers(experiment: Experiment) -> None:

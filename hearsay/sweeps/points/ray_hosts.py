@@ -15,7 +15,10 @@ from coordinator.launch.launcher import refuse_objects, require_own_files
 from coordinator.launch.local import END_WALL_S
 from coordinator.launch.ray import RAY_SETTINGS, connect, link_files, refuse_gpu_list, require_ray
 from coordinator.launch.ray_worker import PARTS
+from coordinator.launch.resources.footprint import HEADROOM
+from coordinator.launch.resources.memory import study_limit_bytes
 from coordinator.launch.resources.workers import cores_for_study
+from coordinator.launch.trials import Trials
 from coordinator.results.outcome import read_summary
 from coordinator.results.summary.summary import Summary
 from hearsay.sweeps.points.grid import SweepGrid
@@ -24,6 +27,7 @@ from hearsay.sweeps.points.ray_task import RayPoint, RayResult, run_point
 from hearsay.sweeps.tuning import TUNING
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import loaded_components
 from protocol.experiment.files.toml_file import files_read
 
 LOOK_WALL_S = 0.5
@@ -36,6 +40,8 @@ TASKS_PER_CORE = 2
 
 class RayHosts:
     """Runs each point as one task, and unpacks the run folder that the task returns."""
+
+    why_not_resumed = "Ray does not copy checkpoints to its nodes"
 
     def __init__(self, grid: SweepGrid, jobs: int) -> None:
         """Raise BadInput for a sweep that Ray cannot run; jobs: the most points at a time, if above 1."""
@@ -58,6 +64,7 @@ class RayHosts:
         self._files: dict[object, str] = {}
         """The folder in the tasks' working directory for each set of files."""
         self._nodes: list[Mapping[str, float]] = []
+        self._trials = Trials()
 
     @contextmanager
     def open(self, points: Sequence[Point]) -> Iterator[int]:
@@ -68,7 +75,11 @@ class RayHosts:
         try:
             with TemporaryDirectory(prefix="hearsay-") as folder:
                 excludes = self._link(points, Path(folder))
-                connect(Path(folder), excludes, points[0].experiment)
+                experiments = (point.experiment for point in points)
+                projects = (
+                    one.folder for one in experiments if loaded_components(one, has_coordinator=False)
+                )
+                connect(Path(folder), excludes, next(projects, ""))
             self._nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
             for point in points:
                 point_needs(point.experiment, self._nodes)
@@ -82,7 +93,8 @@ class RayHosts:
         cores, num_gpus = point_needs(point.experiment, self._nodes)
         files = self._files[_files_key(point.experiment)]
         task = RayPoint(point.experiment, files, str(out), point.chooses_workers, cores, num_gpus)
-        result = _run_task(task, interrupt)
+        most_bytes = largest_memory_bytes(self._nodes, cores, num_gpus)
+        result = _run_task(task, min(self._estimated_bytes(point), most_bytes), interrupt)
         for line in result.lines:
             watcher.say(line)
         with ZipFile(BytesIO(result.archive)) as archive:
@@ -90,6 +102,14 @@ class RayHosts:
         if result.failure:
             raise RunError(result.failure)
         return read_summary(out)
+
+    def _estimated_bytes(self, point: Point) -> int:
+        """Return the memory that a run needs; 0 if this host cannot tell."""
+        try:
+            limit = study_limit_bytes(point.experiment, self._trials, chooses_workers=point.chooses_workers)
+        except (BadInput, RunError, OSError):  # the run itself reports what is wrong, with its logs
+            return 0
+        return limit // HEADROOM  # Ray only schedules by the request, and does not enforce it
 
     def _link(self, points: Sequence[Point], folder: Path) -> list[str]:
         """Link the files of all points into a folder; return patterns for the results among them."""
@@ -121,12 +141,18 @@ def point_needs(experiment: Experiment, nodes: Sequence[Mapping[str, float]]) ->
     return min(cores, cores_for_study(experiment)), num_gpus
 
 
-def _run_task(point: RayPoint, interrupt: Interrupt) -> RayResult:
+def largest_memory_bytes(nodes: Sequence[Mapping[str, float]], cores: int, num_gpus: int) -> int:
+    """Return the most memory of a node with these cores and GPUs; a larger request would wait forever."""
+    fitting = (node for node in nodes if node.get("CPU", 0) >= cores and node.get("GPU", 0) >= num_gpus)
+    return int(max(node.get("memory", 0) for node in fitting))
+
+
+def _run_task(point: RayPoint, memory_bytes: int, interrupt: Interrupt) -> RayResult:
     """Wait for the result of a task; raises Interrupted or RunError."""
     import ray
 
-    options = {"num_cpus": point.cores, "num_gpus": point.num_gpus, "max_retries": MAX_ATTEMPTS - 1}
-    task = ray.remote(**options)(run_point).remote(point)
+    needs = {"num_cpus": point.cores, "num_gpus": point.num_gpus, "memory": memory_bytes or None}
+    task = ray.remote(**needs, max_retries=MAX_ATTEMPTS - 1)(run_point).remote(point)
     while not ray.wait([task], timeout=LOOK_WALL_S)[0]:
         if interrupt.count:
             ray.cancel(task)  # not by force, so that the task ends its devices

@@ -17,6 +17,9 @@ import pytest
 import tomli_w
 
 from hearsay.deploy.slurm import render_slurm
+from hearsay.deploy.slurm_sweep import render_slurm_sweep
+from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.tuned_grid import lay_out_sweep
 from protocol.errors import BadInput
 from tests.support.counting import COUNTING_NETWORK, COUNTING_SCRIPT, assert_counted_each_round
 from tests.support.rendering import ALIKE, SURVEY, experiment
@@ -53,7 +56,22 @@ ReturnToService=2
 SlurmdTimeout=5
 SlurmdParameters=config_overrides
 PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP
+PartitionName=closed Nodes=ALL MaxTime=INFINITE State=DOWN
 """
+STAND_INS = {
+    "sbatch": """\
+echo "$*" >&2
+job=$(($(cat jobs) + 1))
+echo $job > jobs
+[ $job != "$REFUSED" ] || exit 1
+[ $job != "$INTERRUPTED" ] || kill "$SCRIPT_PID"
+echo "$job;west"
+""",
+    "scancel": 'echo scancel "$@"',
+    "scontrol": 'echo "JobId=7 BatchFlag=$IS_BATCH"',
+    "squeue": "echo 2:00:00",
+    "hearsay": 'printf "%s\\n" "$@"',
+}
 
 
 def test_job_script(tmp_path):
@@ -298,36 +316,104 @@ def test_scripts_survive_a_stop_of_the_whole_job(cluster, name, rounds):
 def test_sweep_script(shell, tmp_path):
     """With stand-ins for sbatch and hearsay, which print their arguments."""
     file, script = write_study(tmp_path / "it's"), tmp_path / "sweep.sh"
-    options = ("--set", "name=a", "--folder", tmp_path / "a b", "--parts", "5", "--out", script)
+    options = ("--set", "name=a", "--folder", tmp_path / "a b", "--parts", "5", "--jobs=2", "--out", script)
     code, _, stderr = shell("render", "slurm", file, *TUNED, *options)
     assert code == 0, stderr
     assert not (tmp_path / "a b").exists()
-    text = re.sub(r"export PATH=.*", f"export PATH={tmp_path}:$PATH", script.read_text())
-    assert re.search(r"^#SBATCH --cpus-per-task=1\n#SBATCH --mem=\d{3,4}M$", text, re.MULTILINE)
-    script.write_text(text)
-    for name, line in {
-        "sbatch": 'echo "$*" >&2; echo "$#;cluster"',
-        "hearsay": 'printf "%s\\n" "$@"',
-    }.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{line}\n")
-        (tmp_path / name).chmod(0o755)
-
-    def bash(*arguments):
-        environment = os.environ | {"SLURM_ARRAY_TASK_ID": "2", "SLURM_JOB_ID": ""}
-        return subprocess.run(["bash", script, *arguments], env=environment, capture_output=True, text=True)
-
+    bash = with_stand_ins(script)
+    common = f"--parsable --cpus-per-task=1 {re.search(r'--mem=[0-9]{3,4}M', script.read_text())[0]} --time=5"
     assert bash("--time=5").stderr.splitlines() == [
-        f"--parsable --time=5 --array=1-5 {script} tuning",
-        f"--parsable --time=5 --array=1-4 --dependency=afterany:5 {script} points",
-        f"--parsable --time=5 --dependency=afterany:6 {script} collect",
+        f"{common} --array=1-5%2 {script} tuning",
+        f"{common} --array=1-4%2 --dependency=afterany:11 {script} points",
+        f"{common} --dependency=afterany:12 {script} collect",
     ]
     sweep = ["sweep", str(file), *TUNED[:2], "--set=name=a", f"--tune={TUNED[3]}", f"--out={tmp_path}/a b"]
     assert bash("collect").stdout.splitlines() == sweep
     assert bash("points").stdout.splitlines() == [*sweep, "--part", "2/4"]
     assert bash("tuning").stdout.splitlines() == [*sweep, "--part", "2/5", "--tune-only"]
-    for arguments, message in {"seed=1:2": "needs --folder DIR", "--folder=a": "add its axes"}.items():
+    for arguments, message in {
+        "seed=1:2": "needs --folder DIR",
+        "--folder=a": "add its axes",
+        "--jobs=2": "add its axes",
+        "--tune-on=validation": "add its axes",
+    }.items():
         code, _, stderr = shell("render", "slurm", file, arguments)
         assert (code, message in stderr) == (2, True)
+
+
+def with_stand_ins(script):
+    """Return a function that runs the script of a sweep with the programs of `STAND_INS`."""
+    folder = script.parent
+    script.write_text(re.sub(r"export PATH=.*", f"export PATH={folder}:$PATH", script.read_text()))
+    for name, lines in STAND_INS.items():
+        (folder / name).write_text(f"#!/bin/sh\n{lines}\n")
+        (folder / name).chmod(0o755)
+
+    def bash(*arguments, **variables):
+        (folder / "jobs").write_text("10")
+        environment = {"PATH": os.defpath, "SLURM_ARRAY_TASK_ID": "2", **variables}
+        command = ["bash", "-c", 'SCRIPT_PID=$$ exec bash "$@"', "-", script, *arguments]
+        return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
+
+    return bash
+
+
+@pytest.fixture
+def bash(tmp_path):
+    """Return a function that runs the script of a tuned sweep on a GPU, with stand-ins for Slurm."""
+    (tmp_path / "small.toml").write_text(SMALL)
+    axes = parse_axes(["seed=1:2"]), parse_axes(["training.learning_rate=0.1,0.2"])
+    grid = lay_out_sweep(tmp_path / "small.toml", ["resources.gpus=all"], *axes)
+    (tmp_path / "sweep.sh").write_text(render_slurm_sweep(grid, [], parts=9, jobs=None, memory_bytes=2**30))
+    return with_stand_ins(tmp_path / "sweep.sh")
+
+
+@pytest.mark.parametrize(
+    ("options", "variables", "replaced"),
+    [
+        ("--mem-bind=local --gres=tmp:1 --comment=a-c", {}, ""),
+        ("--mem-per-cpu=2G", {}, "--mem=1024M"),
+        ("--mem-per-gpu 2G", {}, "--mem=1024M"),
+        ("", {"SBATCH_MEM_PER_CPU": "2G"}, "--mem=1024M"),
+        ("--cpus-per-gpu=2", {}, "--cpus-per-task=1"),
+        ("--gres=tmp:1,gpu:a100:1", {}, "--gpus-per-node=1"),
+        ("-G 1", {}, "--gpus-per-node=1"),
+    ],
+)
+def test_request_of_the_user_replaces_the_default(bash, options, variables, replaced):
+    defaults = [one for one in ("--cpus-per-task=1", "--mem=1024M", "--gpus-per-node=1") if one != replaced]
+    lines = bash(*options.split(), **variables).stderr.splitlines()
+    expected = " ".join(["--parsable", *defaults, *options.split()])
+    assert [re.sub(r" --(array|dependency).*", "", line) for line in lines] == [expected] * 3
+
+
+@pytest.mark.parametrize(("is_batch", "num_stages"), [("1", 3), ("0", 0)])
+def test_stages_inherit_only_from_a_batch_job(bash, is_batch, num_stages):
+    """An interactive allocation has a job ID as well."""
+    done = bash(SLURM_JOB_ID="7", SLURM_JOB_PARTITION="short", SLURM_JOB_ACCOUNT="lab", IS_BATCH=is_batch)
+    assert done.stderr.count("--partition=short --time=2:00:00 --account=lab ") == num_stages
+    assert ("for other options, use bash" in done.stdout) == bool(num_stages)
+
+
+@pytest.mark.parametrize(
+    ("variables", "code", "cancelled"),
+    [
+        ({}, 0, []),
+        ({"REFUSED": "11"}, 1, []),
+        ({"REFUSED": "13"}, 1, ["--clusters=west 12 11"]),
+        ({"INTERRUPTED": "12"}, 143, ["--clusters=west 12 11"]),
+    ],
+)
+def test_half_submitted_sweep_is_cancelled(bash, variables, code, cancelled):
+    done = bash(**variables)
+    assert (done.returncode, re.findall(r"^scancel (.*)", done.stdout, re.MULTILINE)) == (code, cancelled)
+
+
+@pytest.mark.parametrize("option", ["--array=1-6%2", "-a1-3"])
+def test_array_of_the_user_is_refused(bash, option):
+    done = bash(option)
+    [line] = done.stderr.splitlines()
+    assert (done.returncode, "--jobs" in line) == (2, True)
 
 
 @pytest.mark.processes
