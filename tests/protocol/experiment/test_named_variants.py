@@ -87,6 +87,7 @@ def test_names_are_text(write, name):
         ("", "variant=A", "the file has no variants; add one, as in [variants.Ours]"),
         ("[variants.Ours]", "variant=ours", "variant = ours: unknown variant; did you mean 'Ours'?"),
         ("[variants.A]\n[variants.B]", "variant=all", "a run takes one of: A, B"),
+        ("[variants.A]", "variants=all", "only the file defines variants; choose one with variant=NAME"),
         ("[variants.all]", "rounds=1", "'all' cannot be the name of a variant"),
         ("[variants]\nrounds = 3", "rounds=1", "variants.rounds: is a value; put settings below"),
         ("[[variants]]\nname = 'A'", "rounds=1", "variants: expected a table for each variant"),
