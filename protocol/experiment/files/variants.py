@@ -91,9 +91,8 @@ def parse_name(text: str) -> str:
 
 def find_variant(variants: Mapping[str, Variant], overrides: Sequence[str], source: str) -> Variant | None:
     """Return the variant that the last `variant=NAME` among some overrides chooses; raises BadInput."""
-    for one in overrides:
-        if key_of(one).partition(".")[0] == TABLE:
-            raise BadInput(f"{one}: only the file defines variants; choose one with {KEY}=NAME")
+    if any(key_of(one).partition(".")[0] == TABLE for one in overrides):
+        raise BadInput(f"{TABLE}: only the file defines variants; choose one with {KEY}=NAME")
     texts = [one.partition("=")[2] for one in overrides if key_of(one) == KEY]
     if not texts:
         return None
