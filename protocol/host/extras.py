@@ -22,6 +22,7 @@ NODE_MODULES = (
     "pooch",
     "requests",
     "pyarrow",
+    "pylatexenc",
     "python_calamine",
     "imagecodecs",
     "tifffile",

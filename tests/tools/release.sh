@@ -39,6 +39,8 @@ part_tests() {
     local PATH=$bin:$PWD/.venv/bin:$PATH
     local markers='release or optional or gpu or docker'
     local failed=0
+    kpsewhich booktabs.sty >/dev/null 2>&1 || install texlive-latex-recommended
+    command -v pdftotext >/dev/null || install poppler-utils
     make extras || return
     if [ -x "$box" ]; then  # CI runs the other container tests
         markers='(release or optional or gpu) and not docker'

@@ -56,13 +56,11 @@ def table(
     """
     with report_errors():
         from hearsay.sweeps.analysis.means import read_means
-        from hearsay.sweeps.analysis.table_formats import as_text, check_file, write_table
+        from hearsay.sweeps.analysis.table_formats import as_text, write_table
 
-        if out is not None:
-            check_file(out)
         means = read_means(folders, x=x, y=y, band=band, labels=label or (), target=target)
         if out is None:
             typer.echo(as_text(means), nl=False)
         else:
             write_table(means, out)
-            typer.echo(f"{out}: {'; '.join(means.notes)}")
+            typer.echo(f"{out}: {'; '.join([*means.notes, *means.curves.faults])}")

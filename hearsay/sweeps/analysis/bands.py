@@ -71,7 +71,7 @@ def mean_per_evaluation(name: str, traces: Sequence[Trace], band: str) -> SeedCu
 
 
 def spread(values: Floats, band: str) -> float:
-    """Return the sample standard deviation for "std", else half the confidence interval; nan for one value."""
+    """Return the sample standard deviation for "std", else half the interval; nan for one value."""
     found = estimate(values)
     if found is None or found.half_width is None:
         return nan

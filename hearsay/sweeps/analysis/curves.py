@@ -1,7 +1,7 @@
 """Curves over several runs: for each condition the mean over its seeds, with a band."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,10 +13,11 @@ from coordinator.results.history.history import MEAN_MODEL, History, history
 from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Thinned
 from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve, mean_per_evaluation
-from hearsay.sweeps.analysis.grouping import Member, group_runs
-from hearsay.sweeps.analysis.labels import label_groups
-from hearsay.sweeps.analysis.notes import fault_notes, faults_of, study_notes
-from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs, seed_of
+from hearsay.sweeps.analysis.grouping import group_runs
+from hearsay.sweeps.analysis.labels import Renames, label_groups
+from hearsay.sweeps.analysis.notes import fault_notes, faults_of, sweep_notes
+from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs
+from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput, nearest
 from protocol.radio.analog_values import ERRORS
@@ -31,7 +32,7 @@ CONSENSUS = "consensus_distance"
 class Seed:
     """One run of a curve, or a point of a sweep that has no run."""
 
-    member: Member
+    run: StudyRun
     trace: Trace | None
     faults: Sequence[str]
 
@@ -60,98 +61,68 @@ class Curves:
 
 
 def read_curves(
-    folders: Sequence[Path],
-    *,
-    x: str,
-    y: str,
-    band: str,
-    names: Sequence[str] = (),
-    labels: Sequence[str] | Mapping[str, str] = (),
+    folders: Sequence[Path], *, x: str, y: str, band: str, names: Sequence[str] = (), labels: Renames = ()
 ) -> Curves:
     """Read the curves of runs and sweeps; raises BadInput.
 
-    Args:
-        folders: The folders of the runs and sweeps.
-        x: One of X_COLUMNS, or a numeric setting, or empty. In the last two cases, each run gives one point,
-            its result.
-        y: A metric of the task, "loss", "consensus" or another column of `rounds`; empty for the score.
-        band: One of BANDS. Except with "device", a metric is that of the averaged model in runs that have it.
-        names: The variant of each run; by default, labels follow from the settings.
-        labels: New labels by old one, or texts OLD=NEW.
+    x: one of X_COLUMNS; with a numeric setting or an empty text, each run gives one point, its result.
+    y: a metric of the task, "loss", "consensus" or another column of `rounds`; empty for the score.
+    band: one of BANDS. Except with "device", a metric is that of the averaged model in runs that have it.
+    names: the variant of each run; by default, labels follow from the settings.
     """
     y = CONSENSUS if y == "consensus" else y
     if band == "device" and y == CONSENSUS:
         raise BadInput("--band device: all devices share one consensus distance; use --band seed")
     runs = read_study_runs(folders, names)
-    groups = group_runs(runs, x)
     if x and x not in X_COLUMNS:
-        _check_places([member for group in groups for member in group], x)
-    named = label_groups(groups, labels)
+        _check_setting(runs, x)
+    groups = group_runs(runs, x)
+    title, texts, unnamed = label_groups(groups, labels)
     errors = {CONSENSUS, *ERRORS}
     columns = set[str]()
     rows = []
-    for name, group in zip(named.texts, groups, strict=True):
+    for name, group in zip(texts, groups, strict=True):
         seeds = []
-        for member in _without_repeats(group):
-            log = history(read_events(member.run.folder)) if member.run.exists else None
-            trace = None
-            if log is not None:
-                score = log.started.score
-                y = y or frames.metric_column(score.name)
-                if not score.higher_is_better:
-                    errors |= {frames.metric_column(score.name), MEAN_MODEL + score.name}
-                shown = y if band == "device" else _progress_column(log, y)
-                columns.add(shown)
-                trace = _trace(log, x, shown) if x in X_COLUMNS else _result(log, member, shown)
-            seeds.append(Seed(member, trace, faults_of(member.run, log)))
+        repeats = Counter((run.value(x), run.value(SEED)) for run in group.runs if run.settings)
+        for run in group.runs:
+            if not run.settings:
+                seeds.append(Seed(run, None, faults_of(run, None)))
+                continue
+            log = history(read_events(run.folder))
+            score = log.started.score
+            y = y or frames.metric_column(score.name)
+            if not score.higher_is_better:
+                errors |= {frames.metric_column(score.name), MEAN_MODEL + score.name}
+            shown = y if band == "device" else _progress_column(log, y)
+            columns.add(shown)
+            trace = _trace(log, x, shown) if x in X_COLUMNS else _result(log, float(run.value(x) or 0), shown)
+            repeated = ["same seed as another run"] if repeats[run.value(x), run.value(SEED)] > 1 else []
+            seeds.append(Seed(run, trace, [*faults_of(run, log), *repeated]))
         rows.append((name, seeds))
     y = min(columns) if len(columns) == 1 else y
     traces = [(name, [seed.trace for seed in seeds if seed.trace]) for name, seeds in rows]
     curves = [_curve(name, found, x, band) for name, found in traces if found]
-    used = [(seed.member.run, seed.faults) for _, seeds in rows for seed in seeds]
-    unnamed = [] if names else named.unnamed
-    notes = _notes(runs, [run for run, _ in used], unnamed, has_both_scores=len(columns) > 1)
-    is_error = y in errors or y.endswith("loss")
-    return Curves(x, y, band, named.title, unnamed, is_error, curves, notes, fault_notes(used), rows)
-
-
-def _notes(
-    runs: Sequence[StudyRun], used: Sequence[StudyRun], unnamed: Sequence[str], *, has_both_scores: bool
-) -> list[str]:
-    notes = study_notes(used)
-    if has_both_scores:
+    notes = sweep_notes(runs)
+    if len(columns) > 1:
         notes.append(
             'runs with training.evaluate = "mean" show the averaged model, others the mean over devices'
         )
-    if unnamed:
+    if unnamed and not names:
         notes.append(f"curves also differ in {', '.join(unnamed)}")
-    if repeats := sum(run.exists for run in runs) - sum(run.exists for run in used):
-        notes.append(f"runs that repeat a seed and are left out: {repeats}")
-    return notes
+    faults = fault_notes([(seed.run, seed.faults) for _, seeds in rows for seed in seeds])
+    return Curves(x, y, band, title, unnamed, y in errors or y.endswith("loss"), curves, notes, faults, rows)
 
 
-def _without_repeats(group: Sequence[Member]) -> list[Member]:
-    """Return one run for each seed and place. Runs that depend on the wall clock only repeat as copies."""
-    kept: dict[object, Member] = {}
-    for member in group:
-        run = member.run
-        run_id = run.summary.run_id if run.summary and run.summary.clock != "virtual" else ""
-        identity = member.place, seed_of(run), run_id
-        if identity not in kept or (run.exists and not kept[identity].run.exists):
-            kept[identity] = member
-    return list(kept.values())
-
-
-def _check_places(members: Sequence[Member], x: str) -> None:
+def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
     """Raise BadInput unless the setting of the horizontal axis is a number in all runs."""
-    if all(member.place is None for member in members):
-        known = {key for member in members for key in (*member.run.axes, *member.run.settings)}
+    known = {key for run in runs for key in (*run.axes, *run.settings)}
+    if x not in known:
         raise BadInput(f"--x {x}: {nearest(x, [*X_COLUMNS, *known])}")
-    for member in members:
-        place = member.place
-        if member.run.exists and (not isinstance(place, int | float) or isinstance(place, bool)):
-            value = "no such setting" if place is None else f"the value {label(place)}"
-            raise BadInput(f"--x {x}: the run {member.run.folder} has {value}; name a numeric setting")
+    for run in runs:
+        value = run.value(x)
+        if run.settings and (not isinstance(value, int | float) or isinstance(value, bool)):
+            found = "no such setting" if value is None else f"the value {label(value)}"
+            raise BadInput(f"--x {x}: the run {run.folder} has {found}; name a numeric setting")
 
 
 def _progress_column(run: History, column: str) -> str:
@@ -229,15 +200,14 @@ def _bytes_so_far(run: History, table: pd.DataFrame) -> list[int]:
     return [so_far[row] for row in zip(table["device"], table["round"], strict=True)]
 
 
-def _result(run: History, member: Member, y: str) -> Trace:
+def _result(run: History, place: float, y: str) -> Trace:
     """Return one point for a run: its last value, or NaN if it has diverged since.
 
     An aggregation error is drawn anew in each round, so it gives its mean over the run instead.
     """
-    place = np.array([member.place or 0], dtype=float)
     trace = _trace(run, "round", y)
     if not trace.x.size:
-        return Trace(place, np.full((3, 1), np.nan))
+        return Trace(np.array([place]), np.full((3, 1), np.nan))
     values = trace.over_devices[:, -1:]
     if y in ERRORS:
         means = [run.devices[device].analog.get(y) for device in run.honest(range(run.num_devices))]
@@ -245,7 +215,7 @@ def _result(run: History, member: Member, y: str) -> Trace:
         values = np.array([[run.mean_error(y)], [min(of_devices)], [max(of_devices)]], dtype=float)
     if any(first >= trace.x[-1] for device, first in run.diverged.items() if run.honest([device])):
         values = np.full_like(values, np.nan)
-    return Trace(place, values)
+    return Trace(np.array([place]), values)
 
 
 def _curve_over_setting(name: str, results: Sequence[Trace], band: str) -> SeedCurve:

@@ -1,7 +1,7 @@
 """Figure for a paper: curves of several conditions with their bands, in the width of a column or a page."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -21,7 +21,7 @@ from coordinator.results.figures.drawing import (
     save_whole,
 )
 from hearsay.sweeps.analysis.bands import SeedCurve
-from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves, Seed
+from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves
 from hearsay.sweeps.analysis.headings import column_heading, heading
 from hearsay.sweeps.analysis.quantities import interval_note
 from protocol.errors import BadInput
@@ -92,8 +92,8 @@ def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
 
 def caption(found: Curves) -> str:
     """Return what a reader of the figure must know about its curves."""
-    counts = [count for _, seeds in found.rows for count in _num_seeds(seeds)]
-    notes = [interval_note(counts, found.band)]
+    cells = ((name, one.run.value(found.x)) for name, seeds in found.rows for one in seeds if one.trace)
+    notes = [interval_note(Counter(cells).values(), found.band)]
     if found.band == "device":
         notes = ["mean and range over devices and seeds"]
     if found.x in X_COLUMNS:
@@ -107,11 +107,6 @@ def caption(found: Curves) -> str:
     if any(curve.is_cut for curve in found.curves):
         notes.append("each curve ends where its first run ends or diverges")
     return "; ".join([*notes, *found.notes, *found.faults])
-
-
-def _num_seeds(seeds: Sequence[Seed]) -> Iterable[int]:
-    """Return the number of runs at each place of a curve."""
-    return Counter(seed.member.place for seed in seeds if seed.trace).values()
 
 
 def _averaging_notes(curves: Sequence[SeedCurve]) -> list[str]:

@@ -1,145 +1,83 @@
 """The labels of curves: as few settings as tell them apart, or the names that the user has chosen."""
 
-from collections import ChainMap
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from typing import TypeAlias
 
 from hearsay.sweeps.analysis.frames import Cell
-from hearsay.sweeps.analysis.grouping import Member, varying
-from hearsay.sweeps.analysis.study_runs import COMMAND, VARIANT
+from hearsay.sweeps.analysis.grouping import Group, differing, varying
 from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput
 from protocol.experiment.files.explain import title_of
+from protocol.experiment.files.variants import KEY as VARIANT
 
-Group = Sequence[Member]
-
-
-@dataclass(frozen=True)
-class Labels:
-    """The labels of the curves of one figure."""
-
-    title: str
-    """The settings that they name."""
-    texts: Sequence[str]
-    unnamed: Sequence[str]
-    """Other settings and files that differ between the curves."""
+Renames: TypeAlias = Sequence[str] | Mapping[str, str]
+"""Texts OLD=NEW, or new labels by old one."""
 
 
-def label_groups(groups: Sequence[Group], renames: Sequence[str] | Mapping[str, str] = ()) -> Labels:
-    """Give each curve a label of its own; renames: new labels by old one, or texts OLD=NEW.
+def label_groups(groups: Sequence[Group], renames: Renames) -> tuple[str, list[str], list[str]]:
+    """Return the title of the legend, a distinct label for each curve, and the differences that these omit.
 
-    Raises BadInput.
+    Labels are the names of the variants, or of the experiments if each curve has its own. Raises BadInput.
     """
-    axes = [dict(ChainMap(*(dict(one.axes) for one in group))) for group in groups]
-    conditions = [_condition(group) for group in groups]
-    values = [condition | swept for condition, swept in zip(conditions, axes, strict=True)]
-    swept_keys = list(dict.fromkeys(key for swept in axes for key in swept))
-    differing = varying(conditions)
-    names = [str(group[0].run.settings.get("name", "")) for group in groups]
-    has_own_names = all(len({one.run.settings.get("name") for one in group}) == 1 for group in groups)
-    if VARIANT in swept_keys:
-        for group, found in zip(groups, values, strict=True):
-            found.setdefault(VARIANT, (group[0].run.sweep or group[0].run.folder.resolve()).name)
-        keys = _telling_keys(values, swept_keys, first=[VARIANT])
-    elif has_own_names and all(names) and 1 < len(set(names)) == len(groups):
-        return Labels("", _renamed(names, [], renames), [])
-    else:
-        keys = _telling_keys(values, [*swept_keys, *differing])
-    texts = [", ".join(_text(key, found.get(key)) for key in keys) for found in values]
-    marked = list(texts)
-    for text in dict.fromkeys(texts):
-        alike = [number for number, one in enumerate(texts) if one == text]
-        for number, mark in zip(alike, _marks([groups[number] for number in alike]), strict=True):
-            marked[number] = f"{text} ({mark})" if text and mark else text or mark
-    runs = [one.run for group in groups for one in group if one.run.exists]
-    if VARIANT in keys and all(run.is_recorded and run.sweep == runs[0].sweep for run in runs):
-        differing = []  # the variants are meant to differ
-    unnamed = [*differing, *varying(run.files for run in runs)]
-    title = "" if keys == [VARIANT] else ", ".join(map(title_of, keys))
-    variants = [str(found[VARIANT]) for found in values if VARIANT in found]
-    return Labels(title, _renamed(marked, variants, renames), [key for key in unnamed if key not in keys])
-
-
-def _condition(group: Group) -> dict[str, Cell]:
-    return {key: value for one in group for key, value in one.condition.items()}
-
-
-def _telling_keys(
-    tables: Sequence[Mapping[str, Cell]], candidates: Sequence[str], first: Sequence[str] = ()
-) -> list[str]:
-    """Return those candidates, in their order, that tell more tables apart than the keys before them."""
-
-    def count(keys: Sequence[str]) -> int:
-        return len({tuple(table.get(key) for key in keys) for table in tables})
-
-    keys = list(first)
-    for key in candidates:
-        if count([*keys, key]) > count(keys):
+    values = [{**group.condition, **group.axes} for group in groups]
+    swept = list(dict.fromkeys(key for group in groups for key in group.axes))
+    settings = differing([group.condition for group in groups if group.condition])
+    names = [{str(run.settings["name"]) for run in group.runs if run.settings} for group in groups]
+    keys = []
+    if VARIANT in swept:
+        keys = [VARIANT]
+        for group, own in zip(groups, values, strict=True):
+            own.setdefault(VARIANT, group.runs[0].source.resolve().name)
+    elif all(len(own) == 1 for own in names) and 1 < len(set().union(*names)) == len(groups):
+        return "", _renamed([[*own] for own in names], renames), []
+    for key in (*swept, *settings):
+        if _count(values, [*keys, key]) > _count(values, keys):
             keys.append(key)
-    return keys
+    parts = [[_text(key, own.get(key)) for key in keys] for own in values]
+    alike = defaultdict[str, list[int]](list)
+    for number in sorted(range(len(groups)), key=lambda number: _start(groups[number])):
+        alike[", ".join(parts[number])].append(number)
+    for numbers in alike.values():
+        for version, number in enumerate(numbers if len(numbers) > 1 else (), start=1):
+            parts[number].append(f"version {version}")
+    runs = [run for group in groups for run in group.runs if run.settings]
+    if VARIANT in keys and all(run.is_recorded and run.source == runs[0].source for run in runs):
+        settings = []  # the variants of one study are meant to differ
+    unnamed = [key for key in (*settings, *varying(run.files for run in runs)) if key not in keys]
+    return "" if keys == [VARIANT] else ", ".join(map(title_of, keys)), _renamed(parts, renames), unnamed
 
 
-def _marks(groups: Sequence[Group]) -> list[str]:
-    """Return what tells curves with the same label apart: settings, then versions of the code."""
-    if len(groups) == 1:
-        return [""]
-    conditions = [_condition(group) for group in groups]
-    keys = _telling_keys(conditions, varying(conditions))
-    marks = [", ".join(f"{title_of(key)} {_text(key, one.get(key))}" for key in keys) for one in conditions]
-    for mark in set(marks):
-        alike = [number for number, one in enumerate(marks) if one == mark]
-        if len(alike) > 1:
-            is_code = varying(one.run.files for number in alike for one in groups[number])
-            alike.sort(key=lambda number: min(map(_start, groups[number])))
-            for version, number in enumerate(alike, start=1):
-                chosen = "" if is_code else _tuned_text(groups[number])
-                marks[number] = ", ".join(filter(None, [mark, f"version {version}", chosen]))
-    return marks
+def _count(tables: Sequence[Mapping[str, Cell]], keys: Sequence[str]) -> int:
+    """Return how many combinations of values these settings have."""
+    return len({tuple(table.get(key) for key in keys) for table in tables})
 
 
-def _start(member: Member) -> list[str]:
-    """Return the date and the time at which a run began, which its id contains."""
-    return member.run.summary.run_id.split("-")[-3:-1] if member.run.summary else []
-
-
-def _tuned_text(group: Group) -> str:
-    """Return the tuned values that all runs of a curve share."""
-    tuned = [one.run.tuned for one in group if one.run.exists] or [{}]
-    common = {key: value for key, value in tuned[0].items() if key not in varying(tuned)}
-    return ", ".join(f"{title_of(key)} {_text(key, value)}" for key, value in common.items())
+def _start(group: Group) -> list[str]:
+    """Return the date and the time at which the first run began, which its id contains."""
+    return min((run.summary.run_id.split("-")[-3:-1] for run in group.runs if run.summary), default=[])
 
 
 def _text(key: str, value: Cell) -> str:
     if value is None:
         return "-"
-    return str(value) if key in (VARIANT, COMMAND) else label(value).replace("_", " ")
+    return str(value) if key == VARIANT else label(value).replace("_", " ")
 
 
-def _renamed(
-    texts: Sequence[str], variants: Sequence[str], renames: Sequence[str] | Mapping[str, str]
-) -> list[str]:
-    """Replace whole labels, or the name of a variant at their start."""
-    known = list(dict.fromkeys([*texts, *variants]))
-    if not isinstance(renames, Mapping):
-        renames = dict(_split(rename, known) for rename in renames)
-    for old in renames.keys() - known:
-        raise BadInput(f"--label {old}: no curve has this label; expected one of: {_listed(known)}")
-    renamed = []
-    for text, variant in zip(texts, variants or texts, strict=True):
-        renamed.append(renames.get(text, renames.get(variant, variant) + text.removeprefix(variant)))
-    for text in renamed:
-        if renamed.count(text) > 1 and renames:
-            raise BadInput(f"--label: two curves would be called {text!r}; give each a label of its own")
-    return renamed
-
-
-def _split(rename: str, known: Sequence[str]) -> tuple[str, str]:
-    """Split OLD=NEW after the longest known label, since both may contain `=`."""
-    old = max((text for text in known if rename.startswith(f"{text}=")), key=len, default=None)
-    if old is None:
-        raise BadInput(f"--label {rename}: expected OLD=NEW, where OLD is one of: {_listed(known)}")
-    return old, rename.removeprefix(f"{old}=")
-
-
-def _listed(texts: Sequence[str]) -> str:
-    return ", ".join(f'"{text}"' for text in texts)
+def _renamed(parts: Sequence[Sequence[str]], renames: Renames) -> list[str]:
+    """Join the parts of each label, and replace whole labels or their first parts, such as variants."""
+    known = dict.fromkeys(text for own in parts for text in (", ".join(own), *own[:1]))
+    new = {}
+    for rename in [f"{old}={renames[old]}" for old in renames] if isinstance(renames, Mapping) else renames:
+        # Labels may contain "=" themselves.
+        old = max((text for text in known if rename.startswith(f"{text}=")), key=len, default=None)
+        if old is None:
+            raise BadInput(f"--label {rename}: expected OLD=NEW, with OLD one of {str([*known])[1:-1]}")
+        new[old] = rename.removeprefix(f"{old}=")
+    labels = []
+    for own in parts:
+        first = [new.get(text, text) for text in own[:1]]
+        labels.append(new.get(", ".join(own), ", ".join([*first, *own[1:]])))
+    if twice := [text for text in labels if labels.count(text) > 1]:
+        raise BadInput(f"--label: two curves would be called {twice[0]!r}; give each a label of its own")
+    return labels

@@ -1,6 +1,6 @@
 """The numbers of `hearsay table`: for each curve and value of a setting, the mean result of the seeds."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import nan
 from pathlib import Path
@@ -11,8 +11,10 @@ import pandas as pd
 from hearsay.sweeps.analysis.bands import spread
 from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves, Seed, read_curves
 from hearsay.sweeps.analysis.frames import runs_in
+from hearsay.sweeps.analysis.labels import Renames
 from hearsay.sweeps.analysis.quantities import interval_note
 from hearsay.sweeps.analysis.target import check_accuracy, costs_to, parse_target
+from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.record import ToTarget
 from protocol.errors import BadInput, nearest
 from protocol.radio.analog_values import ERRORS
@@ -30,16 +32,11 @@ class Means:
     curves: Curves
     target: float | None
     notes: Sequence[str]
+    """What a reader must know about the numbers, apart from the faults of runs."""
 
 
 def read_means(
-    folders: Sequence[Path],
-    *,
-    x: str,
-    y: str,
-    band: str,
-    labels: Sequence[str] | Mapping[str, str],
-    target: str | None,
+    folders: Sequence[Path], *, x: str, y: str, band: str, labels: Renames, target: str | None
 ) -> Means:
     """Read the table of runs and sweeps, with the arguments of `read_curves`; raises BadInput."""
     if band not in SPREADS:
@@ -49,14 +46,14 @@ def read_means(
     score = parse_target(target)
     runs = [run for folder in folders for run in runs_in(folder)]
     found = read_curves(runs, x=x, y=y, band=band, labels=labels)
-    summaries = [seed.member.run.summary for _, seeds in found.rows for seed in seeds]
+    summaries = [seed.run.summary for _, seeds in found.rows for seed in seeds]
     check_accuracy(score, has_accuracy={one.score.name for one in summaries if one} == {"accuracy"})
     rows = []
     for name, seeds in found.rows:
-        axes = {key: value for seed in seeds for key, value in seed.member.axes.items()}
-        places = {seed.member.place for seed in seeds}
+        axes = {key: value for seed in seeds for key, value in seed.run.axes.items() if key != SEED}
+        places = {seed.run.value(x) for seed in seeds}
         for place in sorted(one for one in places if isinstance(one, int | float)) if x else [None]:
-            cell = [seed for seed in seeds if seed.member.place == place]
+            cell = [seed for seed in seeds if seed.run.value(x) == place]
             where = {"curve": name, **axes, **({x: place} if x else {})}
             rows.append(where | {"metric": found.y} | _cell(cell, score))
     frame = pd.DataFrame(rows)
@@ -66,16 +63,16 @@ def read_means(
     ]
     if score is not None:
         notes.append(f"costs until the score first reaches {score:g} are given only if all seeds reach it")
-    return Means(frame, found, score, [*notes, *found.notes, *found.faults])
+    return Means(frame, found, score, [*notes, *found.notes])
 
 
 def _cell(seeds: Sequence[Seed], target: float | None) -> dict[str, object]:
-    runs = [seed.member.run for seed in seeds if seed.trace]
+    runs = [seed.run for seed in seeds if seed.trace]
     results = [seed.trace.over_devices[0, 0] for seed in seeds if seed.trace]
     faults = dict.fromkeys(fault for seed in seeds for fault in seed.faults)
     cell: dict[str, object] = {**_statistics(results, "mean", ""), "num_seeds": len(runs)}
     cell["faults"] = ", ".join(faults)
-    if counts := [count for run in runs if (count := getattr(run.point, "num_candidates", None))]:
+    if counts := [run.point.num_candidates for run in runs if run.point and run.point.num_candidates]:
         cell["num_candidates"] = max(counts)
     for run in runs[:1]:  # the seeds of a cell have the same settings
         cell |= {f"{key} (tuned)": value for key, value in run.tuned.items()}
