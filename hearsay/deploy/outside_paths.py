@@ -18,7 +18,9 @@ from hearsay.deploy.user_mounts import PROJECT, Mount, collision
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files import variants
 from protocol.experiment.files.toml_file import files_read, paths_as_written
+from protocol.experiment.files.toml_text import key_of
 from protocol.host.notes import note
 
 MAX_WARNINGS = 5
@@ -146,7 +148,8 @@ def _settings(experiment: Experiment, source: ComposeInput) -> Iterator[_Referen
             raise BadInput(f"{key} = {file}: containers see only {source.folder}; put it there")
         yield _Reference(key, file, file)  # in overrides, and in a run that is resumed
     if outside:
-        for key, written in paths_as_written(experiment, source.file, ()).items():
+        variant = [one for one in source.overrides if key_of(one) == variants.KEY]
+        for key, written in paths_as_written(experiment, source.file, variant).items():
             if key in outside and (source.folder / written).resolve() == outside[key]:
                 yield _Reference(key, outside[key], Path(os.path.normpath(PROJECT / written)))
 

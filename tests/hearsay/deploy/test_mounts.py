@@ -94,6 +94,16 @@ def test_a_relative_mount_moves_the_cache_out_of_its_way(render):
     assert node["environment"]["HEARSAY_DATA"] == "/caches/data"
 
 
+def test_file_of_a_variant_is_found_as_it_is_written(render):
+    text = (
+        'devices = 4\nmodel.kind = "mlp"\n[variants.Ours]\ndata = {kind = "table", file = "../data/rows.csv"}'
+    )
+    services, _ = render(Path("../data").resolve(), text=text, overrides=("variant=Ours",))
+    assert read_in(services["coordinator"], "../data/rows.csv") == "data/rows.csv"
+    with pytest.raises(BadInput, match=r"^data\.file = .*: containers see only .* add --mount"):
+        render(text=text, overrides=("variant=Ours",))
+
+
 def test_only_devices_write_and_only_on_request(render, disk):
     services, _ = render(f"{disk}:/mnt/d", f"{disk}/sounds:/mnt/d/sounds:rw")
     read_only = {
