@@ -1,6 +1,7 @@
 """A study with a custom model and a data file, and comparisons of the folders of sweeps."""
 
 import json
+import re
 
 import numpy as np
 
@@ -22,6 +23,14 @@ def model():
     return Net(4, 2)
 """
 TUNED = ("graph.kind=ring,complete", "seed=1:2", "--tune", "training.learning_rate=0.0001,0.3")
+PAPER = (
+    "--set=devices=4",
+    "--set=rounds=5",
+    "--tune=training.learning_rate=0.0001,0.001",
+    "--tune-on=validation",
+)
+"""The options of a small sweep of `write_paper_study`."""
+OWN_CANDIDATE = 0.2
 
 
 def write_study(folder):
@@ -38,6 +47,16 @@ def write_study(folder):
     return folder / "study.toml"
 
 
+def write_paper_study(shell, folder):
+    """Write the example `paper` into a folder, with a learning rate that only its first variant tries."""
+    file = folder / "experiment.toml"
+    code, _, stderr = shell("init", folder, "--example", "paper")
+    assert code == 0, stderr
+    own = rf"\g<0>\ntune.training.learning_rate = [{OWN_CANDIDATE}]"
+    file.write_text(re.sub(r"^\[variants\..*", own, file.read_text(), count=1, flags=re.MULTILINE))
+    return file
+
+
 def record(out):
     return json.loads((out / "sweep.json").read_text())
 
@@ -48,8 +67,11 @@ def run_ids(out):
     return {str(file.parent.relative_to(out)): json.loads(file.read_text())["run_id"] for file in files}
 
 
-def assert_same_sweep(one, other):
-    """Require the same runs with the same files and bits, and the same choices and scores in the table."""
+def assert_same_sweep(one, other, projects=()):
+    """Require the same runs with the same files and bits, and the same choices and scores in the table.
+
+    projects: folders that count as the same in stored paths.
+    """
     assert run_ids(one).keys() == run_ids(other).keys() != set()
     for name in run_ids(one):
         np.testing.assert_equal(parameters(one / name), parameters(other / name))
@@ -58,6 +80,8 @@ def assert_same_sweep(one, other):
         settings = [
             (out / name / "experiment.toml").read_text().partition("\nname")[2] for out in (one, other)
         ]
+        for project in projects:
+            settings = [text.replace(str(project), "") for text in settings]
         assert settings[0] == settings[1] != ""
     tables = [
         [(cell["settings"], cell["tuned"], cell["estimates"]["score_mean"]) for cell in record(out)["cells"]]

@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tomllib
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -24,7 +25,16 @@ from protocol.errors import BadInput
 from tests.support.counting import COUNTING_NETWORK, COUNTING_SCRIPT, assert_counted_each_round
 from tests.support.rendering import ALIKE, SURVEY, experiment
 from tests.support.runs import SMALL, events, parameters, wait_until
-from tests.support.studies import TUNED, assert_same_sweep, run_ids, write_study
+from tests.support.studies import (
+    OWN_CANDIDATE,
+    PAPER,
+    TUNED,
+    assert_same_sweep,
+    record,
+    run_ids,
+    write_paper_study,
+    write_study,
+)
 
 DEVICES, NODES = 6, 3
 JOB_WALL_S = 300
@@ -56,7 +66,8 @@ ReturnToService=2
 SlurmdTimeout=5
 SlurmdParameters=config_overrides
 PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP
-PartitionName=closed Nodes=ALL MaxTime=INFINITE State=DOWN
+PartitionName=short Nodes=ALL MaxTime=INFINITE State=UP
+MaxArraySize=20
 """
 STAND_INS = {
     "sbatch": """\
@@ -437,7 +448,7 @@ def test_refused_folder_of_a_sweep_is_named_by_its_option(shell, tmp_path, insid
 def test_tuned_sweep_survives_a_dead_node(cluster, shell, tmp_path):
     """Only the run on that node is lost, and the folder equals that of a sweep on this host."""
     file, out = write_study(tmp_path / "study"), tmp_path / "on slurm"
-    options = ("--folder", out, "--parts=3", "--out", cluster.folder / "sweep.sh")
+    options = ("--folder", out, "--parts=3", "--out", cluster.folder / "sweep.sh", "--force")
     code, _, stderr = shell("render", "slurm", file, *TUNED, *options)
     assert code == 0, stderr
     jobs = dict(re.findall(r"(\w+): job (\d+)", cluster("bash", "sweep.sh", "--exclusive")))
@@ -463,3 +474,103 @@ def test_tuned_sweep_survives_a_dead_node(cluster, shell, tmp_path):
     code, _, stderr = shell("sweep", file, *TUNED, "--out", tmp_path / "local", "--jobs=2", draws=False)
     assert code == 0, stderr
     assert_same_sweep(out, tmp_path / "local")
+
+
+@pytest.fixture
+def render_sweep(cluster, shell, tmp_path):
+    """Return a function that writes sweep.sh for a tuned sweep, whose jobs are cancelled after the test."""
+
+    def render_sweep(*arguments):
+        (tmp_path / "small.toml").write_text(SMALL)
+        options = (*TUNED[2:], "--folder", tmp_path / "runs", "--out", cluster.folder / "sweep.sh", "--force")
+        code, _, stderr = shell("render", "slurm", tmp_path / "small.toml", *arguments, *options)
+        assert code == 0, stderr
+
+    yield render_sweep
+    cluster("scancel", "--name=small")
+    wait_until(lambda: not cluster("squeue", "--noheader"))
+
+
+def stages(cluster, output):
+    """Return the fields that Slurm shows for the three stages which a script has submitted."""
+    jobs = re.findall(r"^\w+: job (\d+)", output, re.MULTILINE)
+    assert len(jobs) == 3, output
+    return [set(cluster("scontrol", "show", "job", job).split()) for job in jobs]
+
+
+@pytest.mark.engines
+@pytest.mark.release
+@pytest.mark.timeout(JOB_WALL_S)
+def test_options_reach_the_stages(cluster, render_sweep):
+    render_sweep("seed=1:6")
+    options = ("--hold", "--mem-per-cpu=2G", "-t", "7", "--comment=mine")
+    for fields in stages(cluster, cluster("bash", "sweep.sh", *options)):
+        assert fields >= {"MinMemoryCPU=2G", "TimeLimit=00:07:00", "Comment=mine"}
+    for options, expected in {
+        "--time=1-2 --partition=short --account=lab": "TimeLimit=1-02:00:00 Partition=short Account=lab",
+        "": "TimeLimit=UNLIMITED Partition=all",
+    }.items():
+        job = cluster("sbatch", "--parsable", *options.split(), "sweep.sh").strip()
+        assert cluster.wait_for_end(job) == "COMPLETED", cluster.output(job)
+        assert "for other options, use bash" in cluster.output(job)
+        found = stages(cluster, cluster.output(job))
+        cluster("scancel", "--name=small")
+        assert all(fields >= set(expected.split()) for fields in found)
+    job = cluster("sbatch", "--parsable", "--array=1", "sweep.sh").strip()
+    assert cluster.wait_for_end(job) == "FAILED"
+    assert cluster.output(f"{job}_1").startswith("--array: ")
+
+
+@pytest.mark.engines
+@pytest.mark.release
+@pytest.mark.timeout(JOB_WALL_S)
+def test_refused_stage_cancels_the_earlier_one(cluster, render_sweep):
+    """The array of the points exceeds MaxArraySize, unlike that of the tuning."""
+    render_sweep("seed=1:30")
+    output = cluster("bash", "-c", "! bash sweep.sh --hold 2>&1")
+    assert "Invalid job array specification" in output
+    assert cluster.wait_for_end(re.search(r"tuning: job (\d+)", output)[1]) == "CANCELLED"
+
+
+@pytest.mark.engines
+@pytest.mark.release
+@pytest.mark.timeout(4 * JOB_WALL_S)
+def test_paper_study_continues_from_a_copy(cluster, shell, tmp_path):
+    """The cluster adds a seed and a condition, two tasks at a time, and the result equals a local sweep."""
+    laptop, copy, local = (tmp_path / name for name in ("laptop", "on the cluster", "local"))
+    whole = "variant=all radio.snr_db=9,18 seed=1:3"
+    for project, axes in {laptop: "variant=all radio.snr_db=9 seed=1:2", local: whole}.items():
+        file = write_paper_study(shell, project)
+        code, _, stderr = shell(
+            "sweep", file, *axes.split(), *PAPER, "--out", project / "runs/snr", draws=False
+        )
+        assert code == 0, stderr
+    before = run_ids(laptop / "runs/snr")
+    shutil.copytree(laptop, copy)
+    shutil.rmtree(laptop)
+
+    render = f"hearsay render slurm experiment.toml {whole} {' '.join(PAPER)} --folder runs/snr"
+    commands = f'cd "$0" && {render} --parts 3 --jobs 2 --out sweep.sh && bash sweep.sh --time=20'
+    collect = re.search(r"collect: job (\d+)", cluster("bash", "-c", commands, copy))[1]
+    running = []
+
+    def has_ended():
+        states = cluster("squeue", "--noheader", "--array", "--format=%T").split()
+        running.append(states.count("RUNNING"))
+        return not states
+
+    wait_until(has_ended, wall_s=3 * JOB_WALL_S)
+    output = (copy / f"slurm-{collect}.out").read_text()
+    assert cluster.wait_for_end(collect) == "COMPLETED", output
+    assert max(running) == 2
+    assert not re.search(r" of \d+: ", output), "the arrays have left nothing to run"
+    assert run_ids(copy / "runs/snr").items() > before.items()
+    assert_same_sweep(copy / "runs/snr", local / "runs/snr", (laptop, copy, local))
+    stored = record(copy / "runs/snr")
+    assert stored["tuning"]["on"] == "validation"
+    first, *others = tomllib.loads(file.read_text())["variants"]
+    rates = {cell["settings"]["variant"]: cell["tuned"]["training.learning_rate"] for cell in stored["cells"]}
+    assert rates == {first: OWN_CANDIDATE} | dict.fromkeys(others, 0.001)
+    tables = [shell("table", one / "runs/snr", "--x", "radio.snr_db")[:2] for one in (copy, local)]
+    assert tables[0] == tables[1]
+    assert (tables[0][0], first in tables[0][1]) == (0, True)
