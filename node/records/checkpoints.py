@@ -1,6 +1,8 @@
 """When a device writes checkpoints, and what it takes from them; node/host/checkpoint.py has their format."""
 
 from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
 from shutil import disk_usage
 
 import torch
@@ -12,7 +14,7 @@ from node.host.stopwatch import Stopwatch
 from node.peers.outage import Outage
 from protocol.components.loader import locate_error
 from protocol.errors import BadInput
-from protocol.experiment.horizon import keeps_last_checkpoint
+from protocol.experiment.horizon import keeps_last_checkpoint, last_checkpoint_round
 from protocol.host.notes import warn
 from protocol.host.storage.run_files import checkpoint_file
 from protocol.wire.messages.from_coordinator import Resume, Welcome
@@ -39,12 +41,17 @@ class Checkpoints:
     outage: Outage | None = None
     """Of a site without a coordinator: it keeps the checkpoints from which it can join the others again."""
 
+    @cached_property
+    def _last_round(self) -> int:
+        return last_checkpoint_round(self.welcome.experiment, Path(self.welcome.run_dir))
+
     def save_if_due(self, rounds_done: int) -> None:
         """Write a checkpoint where one is due; without a coordinator, remove old ones."""
         if self.outage and self.outage.has_given_up:
             return
-        if rounds_done == self.welcome.experiment.rounds:
+        if rounds_done == self._last_round:
             self._save_last(rounds_done)
+        if self._last_round <= rounds_done <= self.welcome.experiment.rounds:
             return
         every = self.control.checkpoint_every
         if not every or rounds_done % every or not self.files.takes_checkpoints:
@@ -66,9 +73,11 @@ class Checkpoints:
         """Write the checkpoint from which a finished run can get more rounds; its time is in no round."""
         if self.outage and self.outage.alone_after(rounds_done) is not None:
             return  # after a restart, the site would take that checkpoint for a success
-        if keeps_last_checkpoint(self.welcome.experiment) and self.files.takes_checkpoints:
+        experiment = self.welcome.experiment
+        is_of_use = rounds_done < experiment.rounds or keeps_last_checkpoint(experiment)
+        if is_of_use and self.files.takes_checkpoints:
             try:
-                self._write(rounds_done, spare=self.welcome.experiment.devices)
+                self._write(rounds_done, spare=experiment.devices)
             except Exception as error:  # noqa: BLE001  # the state of a component must not cost the results
                 warn(f"no checkpoint of the last round: {locate_error(error)}")
             self.watch.skip()

@@ -7,12 +7,35 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.changing import is_endless
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
+from protocol.host.storage.run_files import PARTIAL, POINTS
 
 
 def keeps_last_checkpoint(experiment: Experiment) -> bool:
     """Say whether devices save their state after the last round, for more rounds or for what follows it."""
     is_of_use = experiment.has_verdict or experiment.has_final_rounds or not prevents_extension(experiment)
     return experiment.runtime.checkpoint_every != 0 and is_of_use
+
+
+def last_checkpoint_round(experiment: Experiment, run_dir: Path) -> int:
+    """Return the number of rounds after which the last checkpoint of a run is due.
+
+    If only the last round of a sweep's point is unlike that round of a longer run, the checkpoint precedes
+    it. See docs/decisions/0400-a-study-goes-on.md.
+    """
+    may_continue = run_dir.match(f"{POINTS}/*.{PARTIAL}") and experiment.runtime.checkpoint_every != 0
+    if may_continue and has_special_last_round(experiment) and not changes_earlier_rounds(experiment):
+        return experiment.rounds - 1
+    return experiment.rounds
+
+
+def has_special_last_round(experiment: Experiment) -> bool:
+    """Say whether the last round returns to the best model, ends with an average, or lacks its overlap."""
+    return experiment.validation.is_on or experiment.has_final_average or experiment.overlap_steps > 0
+
+
+def changes_earlier_rounds(experiment: Experiment) -> str:
+    """Return a setting with which rounds before the last depend on the length of the run; empty if none."""
+    return next((one for one in _dependent_settings(experiment) if not one.startswith("validation.")), "")
 
 
 def depends_on_rounds(experiment: Experiment) -> str:

@@ -124,6 +124,14 @@ def test_scripts_continue_from_their_stored_models(commands, forked_python, stud
     assert_ends_as_in_its_release(folder)
 
 
+@pytest.mark.processes
+def test_moved_sweep_keeps_its_runs(shell, tmp_path):
+    """Unlike in the other tests, the stored paths stay those of the host that has written them."""
+    sweep = continue_sweep(shell, shutil.copytree(STORED, tmp_path / "moved"), "0.1,2")
+    assert list(sweep.table["state"]) == ["finished"] * 4
+    assert list(sweep.table[RATE]) == CHOSEN_RATES
+
+
 def test_half_done_sweep_opens_and_is_drawn_without_its_data(tmp_path):
     """The folder was moved, so the paths in it lead nowhere."""
     folder = shutil.copytree(STORED / "sweep/interrupted", tmp_path / "moved")

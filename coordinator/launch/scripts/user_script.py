@@ -75,10 +75,6 @@ class UserScript:
         """Write the record into a run folder; raises RunError."""
         write_whole(run_dir / RECORD, self.record().model_dump_json(indent=2) + "\n")
 
-    def has_made(self, run_dir: Path) -> bool:
-        """Say whether a run was started by this command, with the same code and configuration."""
-        return read_record(run_dir) == self.record()
-
     def sources(self) -> Iterator[tuple[str, Path]]:
         """Yield name and path of the script, the user's modules that it imports, and its configuration."""
         names = [self.words[0]] if self.words[0].startswith("./") else []

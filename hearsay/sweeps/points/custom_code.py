@@ -1,79 +1,68 @@
-"""Finds what would make a continued run differ from a new one in the code of custom components.
+"""Finds code in custom components with which a continued run may differ from a new one.
 
-It parses the source, since importing it may need torch. A variable counts as state if it gets a value at the
-import or in a constructor, and either is a random generator or is changed by another function.
+It parses the source, since importing it may need torch. In doubt it objects, which only costs time.
 """
 
 import ast
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from protocol.components.loader import parsed_sources
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 
-_ROUNDS = re.compile(r"(?<!\bself)\.(num_|planned_)?rounds\b")
-_GENERATOR = re.compile(r"\b(default_rng|RandomState|Random|Generator|count|cycle)\(")
-_CHANGING_METHOD = re.compile(r".*[^_]_|append|appendleft|extend|insert|update|setdefault|pop")
-_OF_SAVED_CLASSES = {"state_dict", "forward", "step", "__getitem__"}
-"""Methods of classes that save their state, as models and optimisers do, or that only cache data."""
+_ROUNDS = re.compile(r"(?<!\bself)\.(num_)?rounds\b")
+_GENERATOR = re.compile(r"\b(default_rng|RandomState|Random|Generator|count|cycle|iter)\(")
+_CHANGING_METHOD = re.compile(r".*[^_]_|(append|extend|pop)(left)?|add|insert|setdefault|step|update")
 
 
-def find_unsaved_state(experiment: Experiment) -> str:
-    """Name a variable that custom components keep between rounds outside checkpoints; empty if none."""
-    return next((variable for source in _sources(experiment) for variable in _unsaved(source)), "")
-
-
-def reads_rounds(experiment: Experiment) -> bool:
-    """Say whether custom components read the length of the run, as in `step.experiment.rounds`."""
-    return any(_ROUNDS.search(ast.unparse(source)) for source in _sources(experiment))
-
-
-def _sources(experiment: Experiment) -> Iterator[ast.Module]:
-    for name in device_parts(experiment).values():
-        yield from parsed_sources(name, Path(experiment.folder))
+def find_objection(experiment: Experiment) -> str:
+    """Say why the custom components of devices may not continue to the same bits; empty if they do."""
+    for key, name in device_parts(experiment).items():
+        sources = list(parsed_sources(name, Path(experiment.folder)))
+        if not sources:
+            return f"{key} has no source file that shows whether checkpoints keep its state"
+        if any(_ROUNDS.search(ast.unparse(source)) for source in sources):
+            return f"the code of {key} reads the number of rounds"
+        for variable in (variable for source in sources for variable in _unsaved(source)):
+            return f"checkpoints may lack {variable}; keep such state in the state_dict of a component"
+    return ""
 
 
 def _unsaved(module: ast.Module) -> Iterator[str]:
+    """Yield the generators and changing variables of a module, and of its classes without a `state_dict`."""
     functions = [node for node in ast.walk(module) if isinstance(node, ast.FunctionDef)]
-    yield from (f"the global variable {name}" for name in _state(module.body, functions))
-    for kind in (node for node in ast.walk(module) if isinstance(node, ast.ClassDef)):
+    classes = [node for node in ast.walk(module) if isinstance(node, ast.ClassDef)]
+    at_import = [statement for scope in (module, *classes) for statement in scope.body]
+    shared = {"cls", *(one.name for one in (*functions, *classes)), *_assigned(module.body)}
+    yield from _assigned(at_import, _GENERATOR)
+    yield from (one.names[0] for one in ast.walk(module) if isinstance(one, ast.Global | ast.Nonlocal))
+    yield from (name for name in _changed(functions) if name.partition(".")[0] in shared)
+    for kind in classes:
         methods = {node.name: node for node in kind.body if isinstance(node, ast.FunctionDef)}
-        if _OF_SAVED_CLASSES.isdisjoint(methods):
-            constructor = methods.pop("__init__", kind)
-            names = _state([*kind.body, *constructor.body], list(methods.values()), owner="self.")
-            yield from (f"{kind.name}.{name}" for name in names)
+        methods.pop("__init__", None)
+        for name in (*_changed(methods.values()), *_assigned(ast.walk(kind), _GENERATOR)):
+            # The inherited state_dict of a method has its bias.
+            if "state_dict" not in methods and name.startswith("self.") and name != "self.bias":
+                yield name.replace("self", kind.name, 1)
 
 
-def _state(
-    initial: Sequence[ast.stmt], functions: Sequence[ast.FunctionDef], owner: str = ""
-) -> Iterator[str]:
-    """Yield the variables that the initial statements create, and that the functions may change.
-
-    owner: the prefix with which the functions name these variables.
-    """
-    changed = {name for function in functions for node in ast.walk(function) for name in _changed_by(node)}
-    for statement in initial:
-        match statement:
+def _assigned(nodes: Iterable[ast.AST], value: re.Pattern[str] | None = None) -> Iterator[str]:
+    for node in nodes:
+        match node:
             case ast.Assign(targets=[target, *_]) | ast.AnnAssign(target=target):
-                for variable in getattr(target, "elts", [target]):
-                    name = _name(variable).removeprefix(owner)
-                    if owner + name in changed or _GENERATOR.search(ast.unparse(statement)):
-                        yield name
+                if value is None or value.search(ast.unparse(node)):
+                    yield from map(_name, getattr(target, "elts", [target]))
 
 
-def _changed_by(node: ast.AST) -> Sequence[str]:
-    match node:
-        case ast.Global():
-            return node.names
-        case ast.Attribute(ctx=ast.Store(), value=ast.Name(id="self")):
-            return [_name(node)]
-        case ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
-            return [_name(node.value)]
-        case ast.Call(func=ast.Attribute(value=owner, attr=method)) if _CHANGING_METHOD.fullmatch(method):
-            return [_name(owner)]
-    return []
+def _changed(functions: Iterable[ast.FunctionDef]) -> Iterator[str]:
+    for node in (node for function in functions for node in ast.walk(function)):
+        match node:
+            case ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
+                yield _name(node)
+            case ast.Call(func=ast.Attribute(value=owner, attr=method)) if _CHANGING_METHOD.fullmatch(method):
+                yield _name(owner)
 
 
 def _name(variable: ast.expr) -> str:

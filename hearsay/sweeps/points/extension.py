@@ -8,31 +8,30 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from coordinator.results.folder.resume_point import find_resume_point
-from coordinator.results.folder.run_folder import find_run_id, store_experiment
+from coordinator.results.folder.resume_point import find_resume_point, is_of_round_from
+from coordinator.results.folder.run_folder import SUMMARY, find_run_id, store_experiment
 from coordinator.results.log.event_log import edit_events, read_events
 from coordinator.results.log.events import Ended, Event, MeanEvaluated
-from coordinator.results.log.parts import EVENTS, PARTS
 from coordinator.results.summary.summary import Summary
-from hearsay.sweeps.points.custom_code import find_unsaved_state, reads_rounds
+from hearsay.sweeps.points.custom_code import find_objection
 from hearsay.sweeps.points.point import Point
 from protocol.components.loader import short
-from protocol.data.stored import DATA
 from protocol.errors import HearsayError, RunError
 from protocol.experiment.checks.changing import is_endless
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.evaluation import is_evaluated_throughout, next_evaluation
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.horizon import depends_on_rounds
-from protocol.host.storage.run_files import CHECKPOINTS, find_checkpoints
+from protocol.experiment.horizon import changes_earlier_rounds, has_special_last_round
+from protocol.host.storage.run_files import find_checkpoints
 from protocol.stored.reading import run_format, stored_experiment
-from protocol.stored.version import FORMAT_FILE
+from protocol.wire.class_counts import MAX_CLASSES_EACH_ROUND
 from protocol.wire.messages.from_device import Report
 
 FIRST_FORMAT = 8
 """Runs of earlier formats may have other bits than new ones."""
 MAX_LISTED = 3
 """Points that a line names."""
+_RESULTS = ("*.safetensors", "*-verdict.json", "report.*")
 
 
 def as_stored(point: Point) -> Point:
@@ -47,32 +46,28 @@ def as_stored(point: Point) -> Point:
 def why_start_again(shorter: Point, summary: Summary) -> str:
     """Say why more rounds for a finished point would not give the results of a new run; empty if they do."""
     experiment = shorter.experiment
-    if setting := depends_on_rounds(experiment) or _changes_with_end(experiment):
+    # The possible links, and so the slots, are those of the rounds that the run has.
+    graph = "" if is_endless(experiment) else f"graph.kind = {short(experiment.graph.kind)}"
+    if setting := changes_earlier_rounds(experiment) or trace_key(experiment) or graph:
         return f"with {setting}, a longer run does not begin like a shorter one"
+    if summary.rounds < experiment.rounds:
+        return "their runs have ended early"
     if experiment.fault or summary.devices_left or summary.devices_diverged or not summary.is_sound:
         return "their runs had faults or are not valid"
+    if experiment.privacy.is_on and has_special_last_round(experiment):
+        return "their last round would be repeated, and count twice in epsilon"
     if run_format(shorter.folder) < FIRST_FORMAT:
         return "a release before 0.8 ran them"
     saved = find_checkpoints(shorter.folder)
-    is_saved = all(experiment.rounds in saved.get(device, ()) for device in range(experiment.devices))
+    is_saved = all(_common_rounds(experiment) in saved.get(one, ()) for one in range(experiment.devices))
     if not is_saved or experiment.runtime.site_files == "local":
-        return "their folders have no checkpoints of the last round"
-    if variable := find_unsaved_state(experiment):
-        return f"checkpoints lack {variable}; keep such state in the state_dict of a component"
-    return ""
+        return "their folders have no checkpoints that a longer run shares"
+    return find_objection(experiment)
 
 
-def _changes_with_end(experiment: Experiment) -> str:
-    """Return a setting with which a run can get more rounds, but not the numbers of a longer run."""
-    settings = {
-        "a final average": experiment.has_final_average,  # it stays charged
-        "aggregation.overlap_steps": experiment.overlap_steps > 0,  # the last round overlaps nothing
-        # The possible links, and so the slots, are those of the rounds that the run has.
-        "a trace": bool(trace_key(experiment)),
-        f"graph.kind = {short(experiment.graph.kind)}": not is_endless(experiment),
-        "code that reads the number of rounds": reads_rounds(experiment),
-    }
-    return next((setting for setting, is_so in settings.items() if is_so), "")
+def _common_rounds(shorter: Experiment) -> int:
+    """Return the most rounds after which the devices of a run have the state of those of a longer one."""
+    return shorter.rounds - has_special_last_round(shorter)
 
 
 def plan_lines(reasons: Sequence[tuple[Point, str]]) -> Iterator[str]:
@@ -84,7 +79,7 @@ def plan_lines(reasons: Sequence[tuple[Point, str]]) -> Iterator[str]:
             titles = [point.title for point in points[:MAX_LISTED]] + ["..."] * (len(points) > MAX_LISTED)
             yield f"{where}: points that start again: {len(points)} ({'; '.join(titles)}), since {reason}"
         else:
-            yield f"{where}: points that continue from their last round: {len(points)}"
+            yield f"{where}: points that continue from their checkpoints: {len(points)}"
 
 
 def copy_for_extension(point: Point, out: Path) -> None:
@@ -93,29 +88,26 @@ def copy_for_extension(point: Point, out: Path) -> None:
     The copy names the current files of the point, so that it reads none of a project from which it was
     copied. Raises HearsayError or OSError.
     """
-    rounds = stored_experiment(point.folder).rounds
-    out.mkdir()
-    for name in (FORMAT_FILE, DATA, EVENTS, PARTS, CHECKPOINTS):
-        if (source := point.folder / name).is_dir():
-            shutil.copytree(source, out / name, copy_function=shutil.copyfile)
-        elif source.exists():
-            shutil.copyfile(source, out / name)
+    rounds = _common_rounds(stored_experiment(point.folder))
+    results = [SUMMARY, *(file.name for kind in _RESULTS for file in point.folder.glob(kind))]
+    shutil.copytree(point.folder, out, ignore=lambda *_: results, copy_function=shutil.copyfile)
     store_experiment(out, point.experiment, find_run_id(out))
     edit_events(out, partial(_in_longer_run, point.experiment, rounds - 1))
     start = find_resume_point(out, read_events(out), point.experiment)
     if start.rounds != rounds or start.returned or any(one.anew for one in start.devices.values()):
-        raise RunError("a checkpoint of the last round cannot be used")
+        raise RunError("a checkpoint cannot be used")
 
 
 def _in_longer_run(longer: Experiment, last_round: int, event: Event) -> Event | None:
-    """Return an event as the longer run has it: without the end, and without evaluations of the end."""
+    """Return an event as the longer run has it after this round: without the end and its evaluations."""
+    if isinstance(event, Ended) or is_of_round_from(event, last_round + 1):
+        return None
     is_due = next_evaluation(longer, last_round) == last_round
-    match event:
-        case Ended():
-            return None
-        case MeanEvaluated() if event.round == last_round and not is_due:
-            return None
-        case Report() if event.round == last_round:
-            if not (is_due and is_evaluated_throughout(longer, event.device)):
-                return event.model_copy(update={"metrics": {}, "classes": None})
+    if isinstance(event, MeanEvaluated) and event.round == last_round and not is_due:
+        return None
+    if isinstance(event, Report) and event.round == last_round:
+        if not (is_due and is_evaluated_throughout(longer, event.device) and event.loss is not None):
+            return event.model_copy(update={"metrics": {}, "classes": None})
+        if event.classes and len(event.classes.counts or ()) > MAX_CLASSES_EACH_ROUND:
+            return event.model_copy(update={"classes": event.classes.model_copy(update={"counts": ()})})
     return event

@@ -3,7 +3,7 @@
 import json
 import os
 from ast import literal_eval
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from hashlib import file_digest, sha256
@@ -26,8 +26,6 @@ INPUTS = "inputs.json"
 MODELS = ("model.start_from", "task.teacher", "model.name", "data.encoder_model")
 MAX_HASHED_BYTES = 2**30
 """Larger inputs are compared by the sizes and modification times of their files."""
-MAX_NAMES = 1000
-"""Names that are stored of the files in a folder to which the points also write."""
 Stamps: TypeAlias = tuple[tuple[Path, int, int, int], ...]
 """Path, size, and times of modification and of change of each file."""
 
@@ -57,13 +55,12 @@ def recorded(inputs: dict[str, Path], folder: Path, planned_ns: int) -> Iterator
     before = {key: _stamps(path) for key, path in inputs.items()}
     hashes = {key: _hash(inputs[key], stamps) for key, stamps in before.items()}
     yield
-    read: dict[str, str | tuple[str | int, ...]] = {}
+    read: dict[str, str | tuple[str, int]] = {}
     for key, path in inputs.items():
         if key in MODELS or _stamps(path) == before[key]:
             read[key] = hashes[key]
         elif older := _older(_stamps(path), planned_ns):  # newer files are outputs or caches of the points
-            names = [os.path.relpath(one[0], path) for one in older[:MAX_NAMES]]  # a copy may lose the times
-            read[key] = _hash(path, older), planned_ns, *names
+            read[key] = _hash(path, older), planned_ns
     write_whole(folder / INPUTS, json.dumps(read, indent=2) + "\n")
 
 
@@ -78,9 +75,8 @@ def has_same_inputs(inputs: dict[str, Path], folder: Path, moved: Callable[[str]
     for key in inputs.keys() & (MODELS if stored is None else stored):
         stamps = _stamps(inputs[key])
         if stored and stamps:
-            digest, until_ns, *names = stored[key] if isinstance(stored[key], list) else (stored[key], inf)
-            older = _older(stamps, until_ns, {inputs[key] / name for name in names})
-            has_changed = digest != _hash(inputs[key], older)
+            digest, until_ns = stored[key] if isinstance(stored[key], list) else (stored[key], inf)
+            has_changed = digest != _hash(inputs[key], _older(stamps, until_ns))
             if not has_changed and until_ns < inf:
                 note(
                     f"note: {folder.parent}: the points write to {key}, so files added there are not compared"
@@ -110,9 +106,8 @@ def _stamps(path: Path) -> Stamps:
     return tuple((file, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for file, one in found)
 
 
-def _older(stamps: Stamps, until_ns: float, known: Collection[Path] = ()) -> Stamps:
-    """Return the stamps of the files that are older than a time, or are known to have been."""
-    return tuple(one for one in stamps if one[2] < until_ns or one[0] in known)
+def _older(stamps: Stamps, until_ns: float) -> Stamps:
+    return tuple(one for one in stamps if one[2] < until_ns)
 
 
 def _files_in(root: Path) -> Iterator[Path]:

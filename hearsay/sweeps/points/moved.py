@@ -34,7 +34,7 @@ class Move:
     @classmethod
     def of(cls, summary: Summary, run_dir: Path) -> "Move":
         """Return the move of the run that has this summary and is in run_dir now."""
-        return cls(Path(summary.run_dir).resolve(), run_dir.resolve())
+        return cls(Path(summary.run_dir), run_dir.resolve())
 
     def apply(self, text: str) -> str:
         """Return a text with the place that its absolute path has if that has moved with the point."""

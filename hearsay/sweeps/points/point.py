@@ -12,9 +12,6 @@ from coordinator.results.summary.summary import Summary
 from hearsay.sweeps.points.inputs import find_inputs
 from protocol.experiment.experiment import Experiment
 
-PARTIAL = "partial"
-"""The suffix of the folder of an unfinished run."""
-
 
 @dataclass(frozen=True)
 class Point:

@@ -16,7 +16,7 @@ from coordinator.control.server import new_keys
 from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.scripts import script_processes
 from coordinator.launch.scripts.launcher import ScriptLauncher
-from coordinator.launch.scripts.user_script import UserScript
+from coordinator.launch.scripts.user_script import UserScript, read_record
 from hearsay.deploy.compose import render_compose
 from hearsay.deploy.compose_input import ComposeInput
 from protocol.errors import BadInput, RunError
@@ -118,12 +118,12 @@ def test_a_run_is_recognised_by_its_command_and_its_code_but_not_by_outputs(tmp_
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     script = UserScript(("python", "train.py", "--config=net.yaml", "--out", "model.pt"), tmp_path)
-    assert not script.has_made(tmp_path)
+    assert read_record(tmp_path) is None
     for name in files:
         script.write_record(tmp_path)
         (tmp_path / name).write_text(f"{files[name]}\n# changed")
-        assert script.has_made(tmp_path) == (name == "model.pt")
-    assert not UserScript((*script.words, "--lr=1"), tmp_path).has_made(tmp_path)
+        assert (read_record(tmp_path) == script.record()) == (name == "model.pt")
+    assert read_record(tmp_path) != UserScript((*script.words, "--lr=1"), tmp_path).record()
     assert json.loads((tmp_path / "command.json").read_text())["command"] == list(script.words)
 
 

@@ -1,0 +1,99 @@
+"""A point starts again if its continued run might differ from a new one."""
+
+from types import SimpleNamespace
+
+import pytest
+
+import hearsay
+from coordinator.control.interrupt import Interrupt
+from coordinator.results.folder.run_folder import store_experiment
+from hearsay.sweeps.points import runner
+from hearsay.sweeps.points.custom_code import find_objection
+from hearsay.sweeps.points.extension import why_start_again
+from hearsay.sweeps.points.point import Point
+from hearsay.sweeps.points.ray_hosts import RayHosts
+from protocol.host.storage.run_files import checkpoint_file
+from protocol.stored.version import write_format
+from tests.support.fake_runs import summary
+
+METHOD = """\
+import hearsay
+{module}
+class Ours(hearsay.Method):
+    def __init__(self):
+        self.rate = 0.5
+        {constructor}
+    def update_(self, x, answers, step):
+        x.mul_(self.rate)
+        {update}
+    {more}
+"""
+SAVES = "def state_dict(self): ..."
+
+
+@pytest.mark.parametrize(
+    ("code", "says"),
+    [
+        ({}, ""),
+        ({"module": "RATES = [1, 2]", "update": "x += RATES[0]"}, ""),
+        ({"update": "self.bias = x"}, ""),
+        ({"update": "rng = default_rng(step.round)"}, ""),
+        ({"update": "self.last = x", "more": SAVES}, ""),
+        ({"update": "self.last = x"}, "checkpoints may lack Ours.last;"),
+        ({"constructor": "self.sums = {}", "update": "self.sums[0].data.add_(x)"}, "Ours.sums;"),
+        ({"constructor": "self.rng = default_rng(0)"}, "Ours.rng;"),
+        ({"module": "SEEN = []", "update": "SEEN.append(x)", "more": SAVES}, "SEEN;"),
+        ({"module": "RNG = default_rng(0)", "more": SAVES}, "RNG;"),
+        ({"update": "global last", "more": SAVES}, "last;"),
+        ({"update": "Ours.calls += 1", "more": SAVES}, "Ours.calls;"),
+        ({"update": "x /= step.experiment.rounds"}, "aggregation.method reads the number of rounds"),
+    ],
+)
+def test_state_outside_checkpoints_is_found(small, code, says):
+    parts = dict.fromkeys(("module", "constructor", "update", "more"), "") | code
+    small.with_name("ours.py").write_text(METHOD.format(**parts))
+    found = find_objection(hearsay.load_experiment(small, {"aggregation.method": "ours:Ours"}))
+    assert says in found
+    assert bool(found) == bool(says)
+
+
+def stored_point(small, settings, saved_round=6):
+    """Return a point of six rounds whose folder has empty checkpoints."""
+    point = Point("first", hearsay.load_experiment(small, settings), small.with_name("run"))
+    (point.folder / "checkpoints").mkdir(parents=True)
+    write_format(point.folder)
+    store_experiment(point.folder, point.experiment, "r")
+    for device in range(4):
+        checkpoint_file(point.folder, device, saved_round).touch()
+    return point
+
+
+@pytest.mark.parametrize(
+    ("settings", "saved_round", "ending", "says"),
+    [
+        ({}, 6, {}, ""),
+        ({}, 5, {}, "no checkpoints"),
+        ({"validation.fraction": 0.2}, 5, {}, ""),
+        ({"aggregation.final_average": True}, 6, {}, "no checkpoints"),
+        ({"validation.fraction": 0.2}, 5, {"rounds": 5}, "ended early"),
+        ({"validation.fraction": 0.2, "training.schedule": "linear"}, 5, {}, "training.schedule = linear"),
+        ({"aggregation.final_average": True, "privacy.noise_multiplier": 1}, 5, {}, "twice in epsilon"),
+        ({}, 6, {"devices_lost": (1,)}, "faults"),
+    ],
+)
+def test_reason(small, settings, saved_round, ending, says):
+    found = why_start_again(stored_point(small, settings, saved_round), summary(**{"rounds": 6} | ending))
+    assert says in found
+    assert bool(found) == bool(says)
+
+
+def test_points_start_again_on_ray(small, monkeypatch, capsys):
+    point = Point("first", hearsay.load_experiment(small, {"rounds": 9}), stored_point(small, {}).folder)
+    monkeypatch.setattr(runner, "finished", lambda *_: summary(rounds=6))
+    interrupt = Interrupt()
+    interrupt.count = 1  # the plan is announced, and nothing starts
+    hosts = SimpleNamespace(why_not_resumed=RayHosts.why_not_resumed)
+    runner.run_all([point], small.parent, hosts=hosts, interrupt=interrupt, watcher=None, note=None)
+    assert (
+        "points that start again: 1 (first), since Ray does not copy" in capsys.readouterr().err
+    )
