@@ -18,6 +18,7 @@ GAP = 3
 NOTES_WIDTH = 100
 COLUMN_CHARACTERS = 68
 """About as many characters of a table fit into a column of an IEEE paper."""
+_MARK = r"$^\dagger$"
 
 
 def as_text(means: Means) -> str:
@@ -44,7 +45,7 @@ def as_latex(means: Means) -> str:
         r"% Needs \usepackage{booktabs}.",
         rf"\begin{{{environment}}}[t]",
         rf"\caption{{{_escape(table.caption)}}}",
-        r"\centering\footnotesize",
+        r"\centering\footnotesize\setlength{\tabcolsep}{4pt}",
         rf"\begin{{tabular}}{{@{{}}l{'c' * (len(head) - 1)}@{{}}}}",
         r"\toprule",
         *(span if table.right else ()),
@@ -62,15 +63,16 @@ def as_latex(means: Means) -> str:
 def _escape(text: str) -> str:
     """Return LaTeX that prints a text; a character without a macro appears as its code point."""
     latex: str = unicode_to_latex(" ".join(text.split()), unknown_char_policy="unihex")
+    latex = latex.replace(r"{\textdagger}", _MARK).replace("|", r"\textbar{}")
     # Without braces, [ and * would continue the command before them, and -- would become a dash.
-    return re.sub(r"^[\[*]|-(?=-)", r"{\g<0>}", latex).replace("|", r"\textbar{}")
+    return re.sub(r"^[\[*]|-(?=-)", r"{\g<0>}", latex)
 
 
 def _number(text: str) -> str:
     """Return a cell with mathematical signs and powers of ten, and its mark as a superscript."""
     latex = re.sub(r"e\+?(-?)0*(\d+)", r"$\\times 10^{\1\2}$", text)
     latex = re.sub(r"(?<!\{)-", "$-$", latex)
-    return latex.replace("±", r"$\pm$").replace(MARK, r"\textsuperscript{\dag}").replace(EMPTY, "--")
+    return latex.replace("±", r"$\pm$").replace(MARK, _MARK).replace(EMPTY, "--")
 
 
 def _row(cells: Iterable[str]) -> str:

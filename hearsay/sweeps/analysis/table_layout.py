@@ -12,7 +12,7 @@ from hearsay.sweeps.points.grid import label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
 from protocol.experiment.files.explain import title_of
 
-COSTS = {"rounds": "Rounds", "bytes": "Bytes", "air_s": "Time (s)", "joules": "Energy (J)"}
+COSTS = {"rounds": "Rounds", "bytes": "Sent (MB)", "air_s": "Time (s)", "joules": "Energy (J)"}
 EMPTY = "\N{EN DASH}"
 MARK = "†"
 
@@ -82,8 +82,10 @@ def _results(means: Means, *, shows_seeds: bool) -> list[str]:
 def _costs(cells: pd.DataFrame, spread: str) -> dict[str, list[str]]:
     columns = {"Reached": list(map(str, cells["num_reached"]))}
     for name, head in COSTS.items():
-        if cells[f"{name}_to_target"].notna().any():
-            columns[head] = _numbers(cells[f"{name}_to_target"], cells[f"{name}_to_target_{spread}"])
+        cost = f"{name}_to_target"
+        unit = 1e6 if name == "bytes" else 1
+        if cells[cost].notna().any():
+            columns[head] = _numbers(cells[cost] / unit, cells[f"{cost}_{spread}"] / unit)
     return columns
 
 
