@@ -34,8 +34,13 @@ def _unsaved(module: ast.Module) -> Iterator[str]:
     """Yield the generators and changing variables of a module, and of its classes without a `state_dict`."""
     functions = [node for node in ast.walk(module) if isinstance(node, ast.FunctionDef)]
     classes = [node for node in ast.walk(module) if isinstance(node, ast.ClassDef)]
-    at_import = [statement for scope in (module, *classes) for statement in scope.body]
-    shared = {"cls", *(one.name for one in (*functions, *classes)), *_assigned(module.body)}
+    at_import = [*module.body, *(statement for kind in classes for statement in kind.body)]
+    shared = {
+        "cls",
+        *_assigned(module.body),
+        *(one.name for one in functions),
+        *(one.name for one in classes),
+    }
     yield from _assigned(at_import, _GENERATOR)
     yield from (one.names[0] for one in ast.walk(module) if isinstance(one, ast.Global | ast.Nonlocal))
     yield from (name for name in _changed(functions) if name.partition(".")[0] in shared)

@@ -94,6 +94,4 @@ def test_points_start_again_on_ray(small, monkeypatch, capsys):
     interrupt.count = 1  # the plan is announced, and nothing starts
     hosts = SimpleNamespace(why_not_resumed=RayHosts.why_not_resumed)
     runner.run_all([point], small.parent, hosts=hosts, interrupt=interrupt, watcher=None, note=None)
-    assert (
-        "points that start again: 1 (first), since Ray does not copy" in capsys.readouterr().err
-    )
+    assert "points that start again: 1 (first), since Ray does not copy" in capsys.readouterr().err
