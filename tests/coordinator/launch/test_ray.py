@@ -23,7 +23,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load, with_parts_in
 from tests.support.runs import SMALL, alive, end_session, new_python, session, wait_until
-from tests.support.studies import TUNED, assert_same_sweep, run_ids, write_study
+from tests.support.studies import PAPER, TUNED, assert_same_sweep, run_ids, write_paper_study, write_study
 
 DEVICES, NODES, ROUNDS = 4, 3, 1000
 CLUSTER_WALL_S = 400
@@ -278,3 +278,35 @@ def test_tuned_sweep_survives_a_dead_node(cluster, shell, tmp_path):
     before = run_ids(out)
     assert shell("sweep", file, *TUNED, "--out", out, draws=False)[0] == 0
     assert run_ids(out) == before
+
+
+@pytest.mark.engines
+@pytest.mark.release
+@pytest.mark.timeout(2 * CLUSTER_WALL_S)
+def test_variants_beside_a_large_file(cluster, shell, tmp_path):
+    """The advice on the file works, the tasks reserve memory, and the sweep equals one on this host."""
+    import ray
+
+    file = write_paper_study(shell, tmp_path / "study")
+    command = ("sweep", file, "variant=all", "seed=1", *PAPER, "--out")
+    with (file.parent / "large.bin").open("wb") as large:
+        large.truncate(2**29 + 1)
+    sweep = new_python(*command, tmp_path / "ray", "--launcher", "ray")
+    _, stderr = sweep.communicate(timeout=CLUSTER_WALL_S)
+    assert sweep.returncode == 2, stderr
+    Path(re.search(r"do not need in (\S+)", stderr)[1]).write_text("large.bin\n")
+
+    sweep = new_python(*command, tmp_path / "ray", "--launcher", "ray", "--jobs=2")
+    try:
+        with ray.init(logging_level="ERROR"):
+            total = ray.cluster_resources()["memory"]
+            wait_until(
+                lambda: total - ray.available_resources().get("memory", 0) > 2**27, sweep, CLUSTER_WALL_S
+            )
+        _, stderr = sweep.communicate(timeout=CLUSTER_WALL_S)
+    finally:
+        end_session(sweep)
+    assert sweep.returncode == 0, stderr
+    code, _, stderr = shell(*command, tmp_path / "local", draws=False)
+    assert code == 0, stderr
+    assert_same_sweep(tmp_path / "ray", tmp_path / "local")

@@ -11,7 +11,7 @@ import hearsay
 from coordinator.launch.ray import link_files
 from coordinator.launch.same_data import CurrentData
 from hearsay.sweeps.points.point import Point
-from hearsay.sweeps.points.ray_hosts import point_needs
+from hearsay.sweeps.points.ray_hosts import largest_memory_bytes, point_needs
 from hearsay.sweeps.points.ray_task import RayPoint, run_point
 from hearsay.sweeps.points.runner import finished
 from tests.support.studies import write_study
@@ -54,6 +54,17 @@ def test_run_from_a_node_counts_as_finished_here(tmp_path, monkeypatch):
 )
 def test_resources_of_a_point(settings, nodes, needs):
     assert point_needs(hearsay.load_experiment({"devices": 6} | settings), nodes) == needs
+
+
+@pytest.mark.parametrize(("cores", "num_gpus", "expected"), [(1, 0, 9), (2, 0, 5), (1, 1, 3)])
+def test_memory_request_fits_a_node_that_can_run_the_point(cores, num_gpus, expected):
+    nodes = [
+        {"CPU": 1, "memory": 9},
+        {"CPU": 4, "memory": 5},
+        {"CPU": 4, "GPU": 1, "memory": 3},
+        {"memory": 99},
+    ]
+    assert largest_memory_bytes(nodes, cores, num_gpus) == expected
 
 
 def test_refusals(tmp_path):
