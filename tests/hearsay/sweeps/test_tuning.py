@@ -169,8 +169,8 @@ def test_parts_equal_the_whole(tuned, shell, tmp_path):
     before = run_ids(out)
     for options, message in [
         (SWEEP[:2], "contains a tuned sweep"),
-        ((*SWEEP, "--set", "rounds=4"), "contains another sweep (rounds = 3 there, 4 here)"),
-        ((*SWEEP, "--set", "rounds=4", "--part=1/2"), "contains another sweep"),
+        ((*SWEEP, "--set", "rounds=2"), "with 3 rounds, not 2; ask for 3 or more"),
+        ((*SWEEP, "--set", "rounds=2", "--part=1/2"), "with 3 rounds, not 2"),
         (("graph.kind=ring", "seed=1", *SWEEP[2:]), "graph.kind=ring,seed=2, which is missing"),
     ]:
         code, _, stderr = shell("sweep", file, *options, "--out", out)
