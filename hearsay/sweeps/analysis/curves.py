@@ -47,8 +47,6 @@ class Curves:
     band: str
     title: str
     """Settings that the labels name."""
-    unnamed: Sequence[str]
-    """Other settings and files that differ."""
     is_error: bool
     """Whether lower values are better."""
     curves: Sequence[SeedCurve]
@@ -110,7 +108,7 @@ def read_curves(
     if unnamed and not names:
         notes.append(f"curves also differ in {', '.join(unnamed)}")
     faults = fault_notes([(seed.run, seed.faults) for _, seeds in rows for seed in seeds])
-    return Curves(x, y, band, title, unnamed, y in errors or y.endswith("loss"), curves, notes, faults, rows)
+    return Curves(x, y, band, title, y in errors or y.endswith("loss"), curves, notes, faults, rows)
 
 
 def _check_setting(runs: Sequence[StudyRun], x: str) -> None:

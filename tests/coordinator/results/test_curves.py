@@ -121,12 +121,12 @@ def test_legend_of_many_curves(tmp_path):
     for text in ("{}", "a long label of line {}"):
         curves = [SeedCurve(text.format(n), x, x + n, x, x + n, 2, False) for n in range(19)]
         file = tmp_path / "9.png"
-        draw(Curves("round", "rmse", "seed", "setting", [], True, curves[:9]), file, width="column")
+        draw(Curves("round", "rmse", "seed", "setting", True, curves[:9]), file, width="column")
         sizes.append(np.frombuffer(file.read_bytes()[16:24], ">u4").tolist())
     assert sizes[0][0] == sizes[1][0] == 1050
     assert sizes[0][1] + 50 < sizes[1][1]
     with pytest.raises(BadInput, match="19 curves; at most 18"):
-        draw(Curves("round", "rmse", "seed", "", [], True, curves), tmp_path / "19.png", width="column")
+        draw(Curves("round", "rmse", "seed", "", True, curves), tmp_path / "19.png", width="column")
 
 
 def test_results_over_a_setting(write):

@@ -150,7 +150,8 @@ def test_plot_of_sweep(shell, swept, tmp_path):
     for file in files:
         code, stdout, stderr = shell("plot", out, "--x", "joules", "--out", file)
         assert code == 0, stderr
-        assert stdout == f"{file}: mean and 95 % interval by Student's t, n = 2 seeds\n"
+        band = "mean and 95 % interval by Student's t, n = 2 seeds"
+        assert stdout == f"{file}: {band}; seeds are averaged per evaluation\n"
     pdf, again, svg, png = (file.read_bytes() for file in files)
     assert pdf == again
     assert b"/MediaBox [ 0 0 252 " in pdf
@@ -215,7 +216,7 @@ def test_extended_axes_run_new_points_only(shell, swept, tmp_path):
     assert "1 of 6: " not in stderr
     # A point whose folder contains another experiment is run again.
     changed = out / "points" / "radio.tx_power_dbm=5,seed=3" / "experiment.toml"
-    changed.write_text(changed.read_text().replace("rounds = 2", "rounds = 3"))
+    changed.write_text(changed.read_text().replace("local_steps = 1", "local_steps = 2"))
     code, _, stderr = shell("sweep", file, "seed=1:3", "radio.tx_power_dbm=-5:5:10", *sets, draws=False)
     assert code == 0, stderr
     assert [name for name, run_id in run_ids(out).items() if after[name] != run_id] == [changed.parent.name]
