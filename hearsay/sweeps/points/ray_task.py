@@ -70,7 +70,8 @@ def run_point(point: RayPoint) -> RayResult:
         share=share, trials=_trials, chooses_workers=point.chooses_workers, say=lines.append
     )
     with TemporaryDirectory(prefix="hearsay-", ignore_cleanup_errors=True) as temporary:
-        out = Path(temporary, "run").resolve()
+        # The names mark the run as a point, whose last checkpoint a longer run can share.
+        out = Path(temporary, *Path(point.out).parts[-2:]).resolve()
         failure = ""
         try:
             here = with_parts_in(point.experiment, Path(point.files).absolute(), has_coordinator=False)
