@@ -124,6 +124,7 @@ def test_example_experiments_are_valid(page):
         if "require" in table:
             SitePolicy.model_validate(table)
             continue
+        table.pop("variants", None)  # test_guides.py compares them with an example that runs
         for stage in stages_of(table, source) or [""]:
             with_overrides(with_stage(table, stage, source), (), source=source)
 

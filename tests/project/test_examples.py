@@ -39,6 +39,7 @@ def test_contracts_of_learning_parts():
     testing.check_correction(part("lab/correction.py", "OuterMomentum"))
     testing.check_compressor(part("lab/compressor.py", "Companded"), {"mu": 20.0})
     testing.check_parameters(part("lab/random_part.py", "random_part"), {"share": 0.1})
+    testing.check_method(part("paper/ours.py", "Ours"))
 
 
 def test_contracts_of_channel_parts():

@@ -4,6 +4,8 @@ tests/support/manual has the reader, and in not_run.py the commands that need mo
 """
 
 import re
+import shlex
+import tomllib
 
 import pytest
 
@@ -11,9 +13,11 @@ from tests.support import ROOT
 from tests.support.manual import prose, shortening
 from tests.support.manual.not_run import NOT_RUN
 from tests.support.manual.pages import GUIDES, Command, File, Program, commands_of, steps_of, text_of
+from tests.support.manual.paper_table import check_table
 from tests.support.manual.reader import Reader, is_shown
 
 RELEASE_WALL_S = 3600
+PAPER_README = "examples/paper/README.md"
 TABLES = {
     "NOT_RUN": NOT_RUN,
     "ONLY_RELEASE": shortening.ONLY_RELEASE,
@@ -85,12 +89,32 @@ def test_commands_that_are_not_run_have_a_reason_and_their_tests_exist():
                 )
 
 
-def test_tuned_sweep_runs_in_ci_with_all_its_seeds_and_devices():
-    page = "docs/studies.md"
-    [tuned] = [one for one in commands_of(page) if re.match("hearsay sweep .*--tune", one.line)]
-    assert runs_in_ci(page, tuned)
-    assert shortening.shortened(page, tuned.line) == tuned.line
-    assert shortening.options_of(page, tuned, tuned.line.split()[1:]) == ["--set=rounds=2"]
+def test_guide_to_studies_begins_with_the_commands_of_its_example():
+    init, *others = commands_of("docs/studies.md")
+    assert init.line == "hearsay init --example paper"
+    assert others[:5] == commands_of(PAPER_README)
+
+
+def test_guide_to_studies_shows_variants_of_its_example():
+    [block] = re.findall(r"^```toml\n(.+?)^```", text_of("docs/studies.md"), re.MULTILINE | re.DOTALL)
+    variants = tomllib.loads(text_of("examples/paper/experiment.toml"))["variants"]
+    assert tomllib.loads(block)["variants"] == {name: variants[name] for name in ("Ours", "Exact diffusion")}
+
+
+@pytest.mark.release
+@pytest.mark.processes
+@pytest.mark.timeout(RELEASE_WALL_S)
+def test_example_paper_at_full_size(tmp_path, commands):
+    """The table agrees with the exported rounds, and with what the README concludes."""
+    for line in ["hearsay init --example paper", *(command.line for command in commands_of(PAPER_README))]:
+        process = commands.start(*shlex.split(line)[1:], cwd=tmp_path)
+        output = "".join(process.communicate(timeout=RELEASE_WALL_S))
+        assert process.returncode == 0, f"{line}\n{output}"
+    assert (tmp_path / "snr.pdf").read_bytes().startswith(b"%PDF")
+    cells = check_table(tmp_path)
+    assert len(cells) == 15
+    for baseline in ("Exact diffusion", "Gradient tracking"):
+        assert all(cells["Ours", snr][0] > cells[baseline, snr][0] for snr in (6, 9))
 
 
 def test_steps_of_a_page():

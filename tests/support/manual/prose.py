@@ -22,6 +22,7 @@ from PIL import Image
 from tests.support import pretrained
 from tests.support.dictionaries import FIELDS, patients, write_dictionary, write_rows
 from tests.support.manual.pages import text_of
+from tests.support.manual.paper_table import check_table
 from tests.support.runs import RUN_WALL_S, wait_until
 
 BEFORE = defaultdict(dict)
@@ -405,6 +406,14 @@ def have_texts(reader, line):
 def join_with_the_other_sites(reader, line):
     join_sites(reader, "experiment.invitations", (1, 2))
     shutil.copy("experiment.invitations/device-0.invitation", ".")
+
+
+# docs/studies.md
+
+
+@after("docs/studies.md", "hearsay export")
+def compare_the_table_with_the_export(reader, output):
+    assert len(check_table(Path.cwd())) == 6  # three variants at two SNRs
 
 
 # docs/tutorial.md

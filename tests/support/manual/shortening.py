@@ -19,7 +19,6 @@ ONLY_RELEASE = {
     "docs/run-folder.md": ["jq -c"],  # CI does not install jq
     "docs/scripts.md": ["resume runs/NAME", "--out runs/job", "torchrun", "report runs/RUN_ID"],
     "docs/slow-links.md": ["hearsay invite", "hearsay run", "hearsay join", "hearsay export"],
-    "docs/studies.md": ["init quick", "sweep quick/", "plot runs/correction"],
     "docs/troubleshooting.md": ["hearsay doctor"],
     "docs/papers/adaptive-dfl.md": ["--out runs/p1", "--only budgets"],
     "docs/papers/deepseek-v3.md": ["reproduce v3"],
@@ -31,7 +30,12 @@ REPLACED = {
     "docs/bench.md": {"100k,25M": "10k,100k"},
     "docs/budgets.md": {"seed=1:3": "seed=1"},
     "docs/radio.md": {"seed=1:3": "seed=1:2"},
-    "docs/studies.md": {"seed=1:64": "seed=1:4", "exact_diffusion seed=1:5": "exact_diffusion seed=1:2"},
+    "docs/studies.md": {
+        "6:18:3": "12,18",
+        "seed=1:10": "seed=1:2",
+        "0.05,0.1,0.2,0.4": "0.1,0.2",
+        "seed=1:64": "seed=1:4",
+    },
     "docs/tutorial.md": {
         "rounds = 20": "rounds = 2",
         "devices = 8": "devices = 3",
@@ -51,6 +55,7 @@ OPTIONS = {
 """Options for every use of a command."""
 ONE_REPEAT = ["--repeats=1"]
 SMALL_MODEL = ["--params=10k"]
+FEW_DEVICES = "--set=devices=3"
 FURTHER_OPTIONS = {
     "README.md": {"bench latency": [*ONE_REPEAT, *SMALL_MODEL], "hearsay launch": ["--set=devices=2"]},
     "docs/bench.md": {
@@ -70,7 +75,10 @@ FURTHER_OPTIONS = {
         "--out runs/text": ["--set=data.max_test_samples=8", "--set=training.local_steps=2"],
     },
     "docs/scripts.md": {"--compare isolated": ["--set=devices=2"]},
-    "docs/studies.md": {"render slurm": OPTIONS["sweep"]},  # its folder has that sweep already
+    "docs/studies.md": {
+        "--out runs/snr": [FEW_DEVICES],
+        "render slurm": [*OPTIONS["sweep"], FEW_DEVICES],  # its folder has that sweep already
+    },
     "docs/tutorial.md": {
         "--compare isolated": ["--set=training.local_steps=1"],
         "hearsay sweep": ["--set=training.local_steps=1"],
@@ -101,7 +109,7 @@ OWN_PROCESSES = [
 """The pages whose subject depends on processes; their runs have as many as a reader's."""
 OWN_PLACEMENT = {
     "docs/budgets.md": ["sweep split"],  # its transport needs no processes
-    "docs/studies.md": ["--out runs/fair --jobs"],
+    "docs/studies.md": ["--out runs/snr"],
 }
 """Commands on other pages that do without ONE_WORKER."""
 
