@@ -205,6 +205,8 @@ def _values(setting: Schema) -> str:
             return f"list of {len(setting['prefixItems'])}: {_values(setting['prefixItems'][0])}"
         case "array" if "$ref" in setting["items"]:
             return "tables"
+        case "object":
+            return "tables"
         case "array":
             kind, items = "non-empty list" if setting.get("minItems") else "list", _values(setting["items"])
             return f"{kind}: {items}" if items != "string" or setting.get("minItems") else "strings"
