@@ -36,7 +36,14 @@ SAVES = "def state_dict(self): ..."
     [
         ({}, ""),
         ({"module": "RATES = [1, 2]", "update": "x += RATES[0]"}, ""),
-        ({"update": "self.bias = x"}, ""),
+        ({"update": "self.bias = x"}, "Ours.bias;"),
+        ({"update": "rate = 2 * self.rate; rate += 1"}, ""),
+        ({"update": "sums = self.sums; sums[0] = x"}, "Ours.sums;"),
+        ({"update": "total = self.sums.get(0); total += x"}, "Ours.sums;"),
+        ({"update": "for one, total in zip(x, self.sums): total.add_(one)"}, "Ours.sums;"),
+        ({"update": "lerp(self.mean, x, 0.1, out=self.mean)"}, "Ours.mean;"),
+        ({"module": "from other import LAST", "update": "LAST[0] = x"}, "lack LAST;"),
+        ({"module": "import other", "update": "other.LAST[0] = x"}, "lack other.LAST;"),
         ({"update": "rng = default_rng(step.round)"}, ""),
         ({"update": "self.last = x", "more": SAVES}, ""),
         ({"update": "self.last = x"}, "checkpoints may lack Ours.last;"),
@@ -51,6 +58,7 @@ SAVES = "def state_dict(self): ..."
 )
 def test_state_outside_checkpoints_is_found(small, code, says):
     parts = dict.fromkeys(("module", "constructor", "update", "more"), "") | code
+    small.with_name("other.py").write_text("LAST = {}")
     small.with_name("ours.py").write_text(METHOD.format(**parts))
     found = find_objection(hearsay.load_experiment(small, {"aggregation.method": "ours:Ours"}))
     assert says in found
