@@ -10,6 +10,7 @@ import hearsay
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.tuned_grid import lay_out_sweep
 from hearsay.sweeps.tuning import tuning_of
+from protocol.errors import RunError
 from tests.protocol.experiment.test_named_variants import OURS
 from tests.support.fake_runs import summary
 from tests.support.runs import SMALL, parameters
@@ -188,6 +189,18 @@ def test_part_and_python_continue_the_sweep(swept, shell, tmp_path):
         hearsay.sweep(file, axes, tune={RATE: [0.3]}, tune_on="validation", out=out, progress=False)
     assert run_ids(out).items() > before.items()
     assert_same_sweep(out, swept[1])
+
+
+def test_compare_takes_stages_as_variants(tmp_path, monkeypatch):
+    file = write(tmp_path, VARIANTS + '[[stage]]\nname = "a"\n[[stage]]\nname = "b"\nrounds = 5\n')
+
+    def refuse(experiments, *_, **__):
+        raise RunError(str([hearsay.load_experiment(*one).rounds for one in experiments.values()]))
+
+    monkeypatch.setattr("hearsay.comparison.run_all", refuse)
+    variants = {"a": {"stage": "a"}, "b": {"stage": "b", "variant": "Ours"}}
+    with pytest.raises(RunError, match=r"\[3, 5\]"):
+        hearsay.compare(file, variants, seeds=[1], out=tmp_path / "runs")
 
 
 @pytest.mark.processes
