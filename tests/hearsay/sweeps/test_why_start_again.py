@@ -95,6 +95,22 @@ def test_reason(small, settings, saved_round, ending, says):
     assert bool(found) == bool(says)
 
 
+def test_custom_code_and_the_release_are_reasons(small, monkeypatch):
+    code = METHOD.format(module="", constructor="", update="self.last = x", more="")
+    small.with_name("ours.py").write_text(code)
+    point = stored_point(small, {"aggregation.method": "ours:Ours"})
+    assert "checkpoints may lack Ours.last;" in why_start_again(point, summary(rounds=6))
+    monkeypatch.setattr("hearsay.sweeps.points.extension.run_format", lambda _: 7)
+    assert why_start_again(point, summary(rounds=6)) == "a release before 0.8 ran them"
+
+
+def test_custom_graph_that_changes_is_a_reason(small):
+    small.with_name("links.py").write_text("def links(devices, round): ...")
+    settings = {"graph.kind": "links:links", "graph.changes": True, "aggregation.correction": "none"}
+    point = stored_point(small, settings)
+    assert "with graph.kind = links:links, " in why_start_again(point, summary(rounds=6))
+
+
 def test_points_start_again_on_ray(small, monkeypatch, capsys):
     point = Point("first", hearsay.load_experiment(small, {"rounds": 9}), stored_point(small, {}).folder)
     monkeypatch.setattr(runner, "finished", lambda *_: summary(rounds=6))
