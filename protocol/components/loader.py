@@ -221,6 +221,8 @@ def read_parameters(name: str, folder: Path) -> set[str] | None:
             body, function = one.body, "__init__"
     for one in body:
         if isinstance(one, ast.FunctionDef) and one.name == function and not one.args.kwarg:
+            if function == "__init__" and one.decorator_list:  # a decorator may add parameters
+                return None
             return {parameter.arg for parameter in (*one.args.args, *one.args.kwonlyargs)}
     return None
 

@@ -1,6 +1,7 @@
 """Sweeps over named variants, settings that only some points use, and tuning on the validation loss."""
 
 import shutil
+from dataclasses import replace
 from statistics import fmean
 
 import numpy as np
@@ -8,7 +9,9 @@ import pytest
 
 import hearsay
 from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.folder import SweepFolder
 from hearsay.sweeps.points.tuned_grid import lay_out_sweep
+from hearsay.sweeps.recorder import Recorder
 from hearsay.sweeps.tuning import tuning_of
 from protocol.errors import RunError
 from tests.protocol.experiment.test_named_variants import OURS
@@ -82,6 +85,22 @@ def test_option_of_one_variant_is_tuned_only_there(tmp_path):
     grid = lay_out(file, "variant=all", f"{PULL}=0.1,0.5,1")
     assert tried(grid) == {PLAIN: [{}], "Ours": [{PULL: 0.1}, {PULL: 0.5}, {PULL: 1}]}
     assert [point.num_candidates for point in grid.points] == [1, 3]
+
+
+def test_decorated_constructor_may_take_any_option(tmp_path):
+    file = write(tmp_path)
+    (tmp_path / "ours.py").write_text(OURS.replace("    def __init__", "    @with_gain\n    def __init__"))
+    [point] = lay_out(file, "variant=Ours aggregation.gain=2").points
+    assert not point.omitted
+
+
+def test_record_keeps_the_choices_while_tuning_runs_again(tmp_path):
+    """Figures of the stored runs need them, to tell tuned settings from conditions."""
+    grid = lay_out(write(tmp_path), "variant=all", f"{RATE}=0.5")
+    chosen = replace(grid, points=tuple(replace(point, tuned={RATE: 0.5}) for point in grid.points))
+    for one in (chosen, grid):
+        Recorder(one, SweepFolder.shared(tmp_path / "out", one))
+    assert [point["tuned"] for point in record(tmp_path / "out")["points"]] == [{RATE: 0.5}] * 2
 
 
 def test_candidates_without_tuning_get_a_note(tmp_path, capsys):
