@@ -75,7 +75,7 @@ class RoundRecords:
         is_last = self.averager.planner.is_last(round_)
         is_due = self.duties.evaluates(round_, sits_out=self.averager.sits_out, is_last=is_last)
         metrics = self.trainer.evaluate() if is_due else {}
-        if metrics and self.best_round:
+        if self.best_round:  # clients need not test the server's model, but have validation rows of their own
             metrics.update(self.best_round.metrics)
         self.averager.watch.lap_evaluation()
         return metrics

@@ -21,7 +21,8 @@ Metric = Annotated[
         "--y",
         metavar="METRIC",
         help="The quantity to show, as a mean over devices: a metric of the task, `loss` (training loss), "
-        "`consensus`, or another column of the exported `rounds` table (default: the score of the task).",
+        "`consensus`, or another column of the exported `rounds` table (default: the score of the task). "
+        "If a run evaluates the averaged model, its metrics are shown instead, except with `score_mean`.",
     ),
 ]
 Labels = Annotated[

@@ -15,7 +15,7 @@ from coordinator.results.log.events import Thinned
 from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve, mean_per_evaluation
 from hearsay.sweeps.analysis.grouping import group_runs
 from hearsay.sweeps.analysis.labels import Renames, label_groups
-from hearsay.sweeps.analysis.notes import fault_notes, faults_of, sweep_notes
+from hearsay.sweeps.analysis.notes import fault_notes, faults_of, run_notes, sweep_notes
 from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs
 from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.grid import label
@@ -64,11 +64,13 @@ def read_curves(
     """Read the curves of runs and sweeps; raises BadInput.
 
     x: one of X_COLUMNS; with a numeric setting or an empty text, each run gives one point, its result.
-    y: a metric of the task, "loss", "consensus" or another column of `rounds`; empty for the score.
+    y: a metric of the task, "loss", "consensus" or another column of `rounds`; empty for the score;
+    "score_mean" for the mean score of the devices, even in runs that evaluate the averaged model.
     band: one of BANDS. Except with "device", a metric is that of the averaged model in runs that have it.
     names: the variant of each run; by default, labels follow from the settings.
     """
-    y = CONSENSUS if y == "consensus" else y
+    of_devices = band == "device" or y == "score_mean"
+    y = {"consensus": CONSENSUS, "score_mean": ""}.get(y, y)
     if band == "device" and y == CONSENSUS:
         raise BadInput("--band device: all devices share one consensus distance; use --band seed")
     runs = read_study_runs(folders, names)
@@ -91,7 +93,7 @@ def read_curves(
             y = y or frames.metric_column(score.name)
             if not score.higher_is_better:
                 errors |= {frames.metric_column(score.name), MEAN_MODEL + score.name}
-            shown = y if band == "device" else _progress_column(log, y)
+            shown = y if of_devices else _progress_column(log, y)
             columns.add(shown)
             trace = _trace(log, x, shown) if x in X_COLUMNS else _result(log, float(run.value(x) or 0), shown)
             repeated = ["same seed as another run"] if repeats[run.value(x), run.value(SEED)] > 1 else []
@@ -100,7 +102,7 @@ def read_curves(
     y = min(columns) if len(columns) == 1 else y
     traces = [(name, [seed.trace for seed in seeds if seed.trace]) for name, seeds in rows]
     curves = [_curve(name, found, x, band) for name, found in traces if found]
-    notes = sweep_notes(runs)
+    notes = [*sweep_notes(runs), *run_notes(runs)]
     if len(columns) > 1:
         notes.append(
             'runs with training.evaluate = "mean" show the averaged model, others the mean over devices'

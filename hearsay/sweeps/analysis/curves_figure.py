@@ -134,10 +134,11 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
             markevery=(0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None,
             zorder=3,
         )
-        if len(curve.x) > 1:
-            axes.fill_between(curve.x, curve.low, curve.high, color=colour, alpha=0.18, linewidth=0)
-        else:  # a single point has no area
-            axes.vlines(curve.x, curve.low, curve.high, color=colour, alpha=0.5, linewidth=2)
+        axes.fill_between(curve.x, curve.low, curve.high, color=colour, alpha=0.18, linewidth=0)
+        has_band = np.pad(np.isfinite(curve.low), 1)
+        alone = has_band[1:-1] & ~has_band[:-2] & ~has_band[2:]  # such a point has no area
+        if alone.any():
+            axes.vlines(curve.x[alone], curve.low[alone], curve.high[alone], colour, alpha=0.5, linewidth=2)
 
 
 def _scale(axes: Axes, found: Curves) -> None:

@@ -14,6 +14,8 @@ LABELS = {
     "bytes": "Bytes sent by all devices",
     "wall_s": "Wall-clock time (s)",
     "loss": "Training loss",
+    "validation_loss": "Validation loss",
+    "bytes_sent": "Bytes sent per device and round",
     CONSENSUS: "Consensus distance",
     MSE: "Aggregation error (MSE)",
     NMSE: "Aggregation error (NMSE)",

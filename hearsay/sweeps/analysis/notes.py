@@ -18,7 +18,7 @@ def faults_of(run: StudyRun, log: History | None) -> list[str]:
     if log is None:
         return faults or ["missing"]
     if run.point and not run.is_recorded:
-        faults.append("older or newer than sweep.json")
+        faults.append("possibly outdated, so repeat the sweep")
     if log.honest(log.diverged):
         faults.append("diverged")
     elif run.summary and not run.summary.valid:
@@ -48,3 +48,17 @@ def sweep_notes(runs: Iterable[StudyRun]) -> list[str]:
     records = {run.source: run.record for run in runs if run.record}.values()
     tunings = [tuning_caption(record.tuning.on) for record in records if record.tuning]
     return list(dict.fromkeys([*tunings, *(line for record in records for line in record.omissions)]))
+
+
+def run_notes(runs: Iterable[StudyRun]) -> list[str]:
+    """Return how many runs have ended with an earlier model, or with devices that did not learn together."""
+    summaries = [run.summary for run in runs if run.summary]
+    counts = {
+        "runs that end with the model of an earlier round, which validation has chosen": sum(
+            one.best_round is not None and one.best_round < one.rounds for one in summaries
+        ),
+        "runs whose devices did not all learn together": sum(
+            bool(one.reach and one.reach.warnings) for one in summaries
+        ),
+    }
+    return [f"{what}: {count} of {len(summaries)}" for what, count in counts.items() if count]

@@ -155,7 +155,7 @@ def test_half_updated_sweep_keeps_settings_apart(sweep, seed, pattern, new, expe
         edit(folder / "experiment.toml", pattern, new)
         as_run_by_part(folder)
     assert seeds_by_curve(sweep).items() >= expected.items()
-    with pytest.warns(UserWarning, match=rf"older or newer than sweep.json: .*Ours, {X}=25, seed=2\]$"):
+    with pytest.warns(UserWarning, match=rf"possibly outdated, .*: .*Ours, {X}=25, seed=2\]$"):
         hearsay.table(sweep, x=X)
 
 
@@ -168,6 +168,24 @@ def test_moved_project_keeps_its_curves(project, sweep, has_same_data, num_curve
         if not has_same_data:
             edit(folder / "data.json", r"[0-9a-f]{16}", "0" * 16)
     assert len(seeds_by_curve(sweep)) == num_curves
+
+
+def test_caption_counts_runs_that_end_with_an_earlier_model(sweep):
+    assert "earlier round" not in str(hearsay.table(sweep, x=X).attrs["notes"])
+    edit(points(sweep)[0] / "summary.json", r'"best_round": \d+', '"best_round": 1')
+    assert "which validation has chosen: 1 of 8" in str(hearsay.table(sweep, x=X).attrs["notes"])
+
+
+def test_all_clients_report_their_validation_loss(project, tmp_path):
+    """Tuning on the rows of the server's device alone would be unfair to such a baseline."""
+    settings = {"method": "fedavg", "training.evaluate": "mean"}
+    run = hearsay.run(project / "experiment.toml", settings, out=tmp_path / "run", progress=False)
+    losses = run.rounds.groupby("device")["validation_loss"].last()
+    assert losses.notna().all()
+    assert run.summary.metrics_mean["validation_loss"] == pytest.approx(losses.mean())
+    assert losses.nunique() > 1
+    shown = [hearsay.table(run, y=y)["metric"].item() for y in ("accuracy", "score_mean")]
+    assert shown == ["mean_model_accuracy", "accuracy"]
 
 
 def test_faults_are_named(sweep, tmp_path):
