@@ -149,6 +149,8 @@ class SyncInbox:
         """Whether a neighbour was ever given up or has returned, or this device has joined."""
         self.dropped: Counter[tuple[int, FrameStatus]] = Counter()
         self.num_buckets_taken = 0
+        self.heard: set[int] = set()
+        """Neighbours with frames that the link layer has not looked at yet."""
         self.keeps_void_frames = False
         """Whether void frames of any later round are kept; a server with a deadline may be far ahead."""
 
@@ -265,6 +267,7 @@ class SyncInbox:
                     sender.position = max(sender.position, (header.round, SCHEDULED))
                 return verdict
             sender.keep(frame, is_of_this_round=verdict is FrameStatus.TAKEN)
+            self.heard.add(header.sender)
             sender.position = max(sender.position, position)
             sender.await_again()
             if header.flags & FLAG_LEAVES:

@@ -11,7 +11,7 @@ the ACK of its own. Both ends see both frames, so they agree.
 # See docs/decisions/0005-symmetric-losses.md
 # See docs/decisions/0017-accepted-bits.md
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -78,7 +78,7 @@ class LinkLayer(Link):
         super().__init__(peers, radio)
         self._phy = Phy(peers, radio)
         self._outbounds: list[Outbound] = []
-        self._inbounds: list[_RadioInbound] = []
+        self._inbounds: dict[int, list[_RadioInbound]] = {}
         self.postponed: list[tuple[_RadioInbound, ReceivedAttempt]] = []
         self._waives_acks = False
         self._retransmits = False
@@ -104,7 +104,7 @@ class LinkLayer(Link):
         self._retransmits = self._phy.config.attempts > 1
         self._postpones = may_postpone and not self._retransmits
         self._outbounds = []
-        self._inbounds = []
+        self._inbounds = {}
         self.postponed = []
         self._free_air_s = {}
         self.end_air_s = self.radio.air_s
@@ -171,20 +171,28 @@ class LinkLayer(Link):
             receiving=receiving,
             is_acknowledged=self._is_acknowledged(device),
         )
-        self._inbounds.append(inbound)
+        self._inbounds.setdefault(device, []).append(inbound)
+        self.peers.inbox.heard.add(device)  # its frame may have come already
         self.radio.counters(device)  # a neighbour that stays silent is in the report, too
         self.peers.inbox.await_((device,), Kind.PARAMETERS, part=bucket.part)
         return inbound
 
     def process_frames(self, watch: Stopwatch) -> None:
         """Apply the channel to received frames, acknowledge them, and retransmit what neighbours miss."""
-        for inbound in self._inbounds:
-            while inbound.is_open and self._receive_frame(inbound, watch):
-                pass
-        self._inbounds = [inbound for inbound in self._inbounds if inbound.is_open]
+        # A server that looked at all its clients after each frame would take quadratic time.
+        heard = self.peers.inbox.heard
+        self.peers.inbox.heard = set()
+        for device in sorted(heard):
+            for inbound in self._inbounds.get(device, ()):
+                while inbound.is_open and self._receive_frame(inbound, watch):
+                    pass
         for outbound in self._outbounds:
+            if not self._retransmits:
+                if answering := outbound.sending.unanswered.keys() & heard:
+                    self._receive_acks(outbound, sorted(answering))
+                continue
             self._receive_acks(outbound)
-            if self._retransmits and (retransmissions := outbound.sending.retransmissions()):
+            if retransmissions := outbound.sending.retransmissions():
                 for retransmission in retransmissions:
                     self._retransmit(outbound, retransmission)
                 self._receive_acks(outbound)  # gives up receivers that are gone
@@ -357,11 +365,12 @@ class LinkLayer(Link):
                 got = frame_format.without_errors.intact
                 outbound.sending.record_ack(device, got, final=True, air_s=outbound.start_air_s)
 
-    def _receive_acks(self, outbound: Outbound) -> None:
-        """Take the ACKs of a frame that have arrived since the last call."""
+    def _receive_acks(self, outbound: Outbound, devices: Sequence[int] = ()) -> None:
+        """Take the ACKs of a frame that have arrived since the last call; devices: by default, of all."""
         inbox = self.peers.inbox
         part = outbound.bucket.part
-        for device, attempt in tuple(outbound.sending.unanswered.items()):
+        for device in devices or tuple(outbound.sending.unanswered):
+            attempt = outbound.sending.unanswered[device]
             if frame := inbox.get(device, Kind.ACK, part=part, attempt=attempt):
                 self._take_ack(outbound, device, frame)
             elif self._retransmits and not inbox.may_come(device, Kind.ACK, part):

@@ -114,8 +114,9 @@ class Phy:
         self._timed_s = 0.0
         """Airtime of the last kind of frame. In gossip, all frames of all rounds are usually of one kind."""
         self._ideal = radio.config.kind == "ideal"
+        num_rounds = 0 if radio.has_sampled_links else radio.num_rounds  # draws ahead would be in vain
         self._receptions = Receptions(
-            radio.links, radio.tables, seed=radio.seed, receiver=peers.device, num_rounds=radio.num_rounds
+            radio.links, radio.tables, seed=radio.seed, receiver=peers.device, num_rounds=num_rounds
         )
 
     def begin(self, round_: int, grid: SlotTiming, *, acknowledged: bool) -> None:

@@ -21,7 +21,7 @@ from node.radio.upcoming_links import UpcomingLinks
 from protocol.arrays import Floats
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import SERVER
+from protocol.experiment.participation import SERVER, has_stale_clients
 from protocol.experiment.sections.radio import Modulation
 from protocol.experiment.sized import has_variable_messages
 from protocol.link.access.contention import Medium
@@ -75,6 +75,8 @@ class RadioState:
         self._experiment = experiment
         self.seed = experiment.seed
         self.num_rounds = experiment.rounds
+        self.has_sampled_links = has_stale_clients(experiment)
+        """Whether a server uses only some of its links in a round."""
         self.config = experiment.radio
         access = plan_access(
             experiment,

@@ -17,7 +17,7 @@ from node.host.checkpoint import State
 from node.host.pieces import in_pieces
 from node.peers.frame_filter import PartFormat
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import SERVER, chosen
+from protocol.experiment.participation import SERVER, is_sampled
 from protocol.experiment.sized import has_variable_messages
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.frame import Kind
@@ -66,7 +66,7 @@ class Role(Aggregator):
         """Keep the model from which this device trains."""
         if channel := self._links.radio.channel:
             channel.begin_planned(round_)
-        self._begin_training(round_, is_chosen=self._peers.device in chosen(self._experiment, round_))
+        self._begin_training(round_, is_chosen=is_sampled(self._experiment, self._peers.device, round_))
 
     def restart_round(self, round_: int) -> None:
         """Train from the present model instead."""
