@@ -1,5 +1,6 @@
 """Loads the samples of a device in the encoding on which all devices of the run agree."""
 
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from node.connecting import Session
@@ -20,6 +21,7 @@ from node.site.statistics import (
     with_min_count,
 )
 from node.validation.checks import check_validation
+from node.workloads.data.changes import watch_of
 from node.workloads.data.datasets import DeviceData, open_data, require_fit
 from node.workloads.data.flipped import as_attacked
 from node.workloads.data.leakage import warn_of_leakage
@@ -40,6 +42,8 @@ class AgreedData:
     share: Share
     summary: DataSummary
     schema: Schema
+    watch: AbstractContextManager[None]
+    """The context of the device's rounds, which warns if they change a data set that a worker shares."""
 
 
 def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task) -> AgreedData:
@@ -71,7 +75,7 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
         warn_of_leakage(data, share, before)
     if not summary.is_local:  # in a worker, only the first device has called a custom function for them
         separate_variables("loaded", experiment)
-    return AgreedData(share, summary, schema)
+    return AgreedData(share, summary, schema, watch_of(data))
 
 
 def has_own_test(summary: DataSummary) -> bool:

@@ -57,6 +57,11 @@ class ItemReader(Reader):
         with seeded(seed):
             return self._collated([self._item(row) for row in rows.tolist()], rows)
 
+    @property
+    def state(self) -> object:
+        """All that reading may change, and that later batches may depend on."""
+        return self._items, self._collate, self._has_floats
+
     def read_isolated(self, rows: Indices, seed: int) -> list[tuple[Inputs, Array]]:
         """Collate each item alone, so none is padded or mixed; return one batch if that has the same rows."""
         single_rows = list(rows[:, np.newaxis])

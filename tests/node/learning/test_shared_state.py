@@ -57,10 +57,13 @@ class Base(nn.Module, ABC):
 """
 LAZY_DATA = """
 class Items(torch.utils.data.Dataset):
+    num_reads = 0
+
     def __len__(self):
         return 200
 
     def __getitem__(self, row):
+        {}
         return torch.full((16,), float(row)), row % 10
 
 def data():
@@ -106,7 +109,12 @@ CASES = {
         "pass",
         "the variables of the module far",
     ),
-    "items on demand": (LAZY_DATA, "pass", "the data set of lab:data, which is read item by item"),
+    "items on demand": (LAZY_DATA.format("pass"), "pass", ""),
+    "items that are counted": (
+        LAZY_DATA.format("self.num_reads += 1"),
+        "pass",
+        "the data set of lab:data, whose state or items change when it is read",
+    ),
 }
 
 
