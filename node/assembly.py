@@ -115,7 +115,8 @@ def _run_device(session: Session[Supervisor], heartbeats: Heartbeats) -> None:
         agent = _create_agent(participant, learner)
         _start_or_resume(participant, agent.records, learner)
         conclusion = _create_conclusion(participant, learner, agent)
-        ending = _run_rounds(participant, agent, conclusion)
+        with learner.data.watch:
+            ending = _run_rounds(participant, agent, conclusion)
         done = _finish(participant, agent.records, learner, conclusion)
     if session.place.is_site:
         _require_success(done, ending, session.place.folder)
@@ -377,6 +378,7 @@ def _break_off(participant: Participant, rounds_done: int, reason: Leave) -> _En
     session = participant.session
     welcome = participant.welcome
     ending = _Ending(is_terminated=isinstance(reason, Terminated), is_orphaned=session.supervisor.absent)
+    participant.averager.aggregator.break_off()
     participant.transport.break_off()
     participant.status.update(detail=str(reason))
     if session.place.folder:  # a site, whose user does not see the output of a coordinator

@@ -74,6 +74,8 @@ class Averager:
     """With `training.local_wall_s`, it cuts the `LocalWork` of a round short."""
     faults_met: tuple[int, ...] = ()
     """Planned faults of the current round, by their index in the experiment."""
+    _is_idle: bool = False
+    """Whether the current round is one of several that the device runs late, and without a pause."""
     _before: torch.Tensor | None = None
     """The parameters before the local steps of the current round."""
     _untrained: torch.Tensor | None = None
@@ -102,6 +104,7 @@ class Averager:
 
         Raises Leave when the coordinator ends the run.
         """
+        self._is_idle = self.aggregator.is_idle(round_)
         self._follow_news(round_)
         if self.membership.begin_epoch():  # a device has left or joined
             self.corrector.begin_anew()
@@ -194,9 +197,10 @@ class Averager:
             donate = partial(self.membership.send_parameters, self._donated_model, round_, self.radio.air_s)
             self.outages.begin_round(round_, self.radio.air_s, donate)
         self.watch.restart()
-        self.control.check()
-        if current_turn():  # or each device of a worker would train before it notices a stop
-            self.membership.handle_news()
+        if not self._is_idle:
+            self.control.check()
+            if current_turn():  # or each device of a worker would train before it notices a stop
+                self.membership.handle_news()
         self.faults_met = self.faults.meet(round_)
         self.membership.send_parameters(self._donated_model, round_, self.radio.air_s)
 
@@ -209,12 +213,16 @@ class Averager:
         self._tell_method(learned)
         call = RESYNC_CALL if self.resync else ROUND_CALL if self.secure else 0
         self.collective.reducer.move_to(Position(round_ + 1, call))
-        self.watch.set_aside("wait", pass_turn())
+        self._pass_turn()
         sources = self.radio.sources
         if not sources.has_server:
             self._unmixed = sources.checksum(self.model.x)
             if learned.trained and learned.trained.local_steps:
                 sources.add_training()
+
+    def _pass_turn(self) -> None:
+        if not self._is_idle:
+            self.watch.set_aside("wait", pass_turn())
 
     def _repair_model_(self, round_: int) -> None:
         """Reunite models that a fault has separated, and keep running variances positive after the mixing."""
@@ -229,7 +237,7 @@ class Averager:
         self._before = None  # frees the copy before the next training
         if not self.radio.sources.has_effect:
             self._observe_effect()
-        self.watch.set_aside("wait", pass_turn())
+        self._pass_turn()
         self.heartbeats.begin(round_ + 1)
         if self.radio.battery:
             self.radio.battery.end_round(round_, self.radio.ledger)

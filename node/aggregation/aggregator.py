@@ -48,6 +48,13 @@ class Aggregator(Stateful, Protocol):
     def max_energy_j(self) -> float:
         """Maximum energy that one call of `average` can cost this device, idling excluded [J]."""
 
+    def is_idle(self, round_: int) -> bool:
+        """Say whether no device waits for this one in a round, so that it may run the round late.
+
+        The aggregator then watches for a stop itself.
+        """
+        return False
+
     def begin_round(self, round_: int) -> None:
         """Prepare a round. It may ask the coordinator for a schedule, and raises Leave as `average` does."""
 
@@ -82,3 +89,7 @@ class Aggregator(Stateful, Protocol):
 
         leaves: whether this device leaves before the run ends.
         """
+
+    def break_off(self) -> None:
+        """Send what neighbours need to complete their rounds, since this device was stopped."""
+        return

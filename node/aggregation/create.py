@@ -27,6 +27,7 @@ from node.aggregation.mixing import WeightedSum
 from node.aggregation.piecewise import PiecewiseSum, mixes_in_pieces
 from node.aggregation.secure.aggregator import SecureAggregator, SumTerms
 from node.aggregation.secure.ledger import SumLedger
+from node.aggregation.server.idle import SleepingClient, WakingServer, lets_clients_sleep
 from node.aggregation.server.links import ServerLinks
 from node.aggregation.server.role import Role
 from node.aggregation.server.roles import Learner, create_phases
@@ -49,7 +50,7 @@ from node.radio.create import allreduce_codec, create_link, gossip_codec, server
 from node.radio.phy import FrameFormat
 from node.radio.radio import RadioState
 from node.transport.transport import Transport
-from protocol.experiment.participation import server_above
+from protocol.experiment.participation import SERVER, server_above
 from protocol.experiment.sized import has_variable_messages
 from protocol.link.buckets import gossip_buckets, needs_buckets, reduces_in_buckets
 from protocol.link.channel import frame_layout
@@ -237,6 +238,8 @@ class _Builder:
             role_type = StragglerRole
         elif experiment.has_server_deadline:
             role_type = DeadlineRole
+        elif lets_clients_sleep(experiment):
+            role_type = WakingServer if server is None else SleepingClient
         return role_type(experiment, links, loop, self.x, scaffold, create_phases(learner, links))
 
     def asynchronous(self) -> Connected:
@@ -361,7 +364,8 @@ class _Builder:
         incarnations = {neighbour.device: neighbour.incarnation for neighbour in neighbours}
         expected = FrameSpec.of(self.welcome, frames)
         if self.aggregation.kind == "server":  # its phases declare all parts
-            expected = replace(expected, num_gossip_steps=0)
+            sleeps = self.welcome.device != SERVER and lets_clients_sleep(self.experiment)
+            expected = replace(expected, num_gossip_steps=0, has_round_ends=sleeps)
         peers: Peers[SyncInbox]
         if self.start.links_change:
             inbox = ChangingInbox(expected, incarnations)

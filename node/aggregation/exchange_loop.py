@@ -15,8 +15,10 @@ from node.peers.neighbours import Peers
 from node.radio.radio import RadioState
 from node.transport.transport import Outlook, PeerLost
 from protocol.errors import RunError
+from protocol.experiment.sections.runtime import HEARTBEAT_WALL_S
 from protocol.host.progress import report_progress
 from protocol.host.running_clock import RunningClock
+from protocol.wire.frame import MAX_ROUND_ENDS
 from protocol.wire.messages.from_coordinator import Schedule
 from protocol.wire.messages.from_device import Gains
 
@@ -54,10 +56,16 @@ class ExchangeLoop:
         self._pacer = radio.pacer
         self._liveness_wall_s = liveness_wall_s
         self._limit_wall_s = limit_wall_s
+        self._sleep_slice_wall_s = max(SLICE_WALL_S, min(HEARTBEAT_WALL_S, liveness_wall_s / 4))
         self.is_stalled = False
         """Whether the current wait has had no progress for half of its time."""
         self.has_reached_limit = False
         """Whether the current wait has lasted for `limit_wall_s`."""
+
+    @property
+    def checkpoint_every(self) -> int:
+        """Number of rounds between two checkpoints; 0: none."""
+        return self._control.checkpoint_every
 
     def pace(self) -> None:
         """With a paced clock, wait until the host's clock has reached this device's simulated time."""
@@ -77,7 +85,7 @@ class ExchangeLoop:
         Raises Leave when the coordinator ends the run, or is absent for longer than the grace period.
         """
         try:
-            self._receive(exchange, give_up)
+            self._receive(exchange.advance, give_up)
         except PeerLost as parted:
             # Even if the run has failed meanwhile, the coordinator must learn which neighbour was silent.
             with suppress(RunError) if parted.silent else nullcontext():
@@ -85,17 +93,32 @@ class ExchangeLoop:
             raise
         self._radio.end_exchange(exchange.end())
 
+    def sleep_while(self, is_pending: Callable[[], bool], give_up: Callable[[], object]) -> float:
+        """Wait for a frame that may come rounds later; return the seconds, which are in no stage yet.
+
+        As in `run`, frames and news end the wait at once. But it looks at signals and timeouts less often.
+        """
+        before_wall_s = self.watch.stages()["wait"]
+        self._receive(lambda _: not is_pending(), give_up, sleeps=True)
+        slept_wall_s = self.watch.stages()["wait"] - before_wall_s
+        self.watch.add("wait", -slept_wall_s)
+        return slept_wall_s
+
     def ask_for_schedule(self, gains: Gains) -> Schedule | None:
         """Report the neighbours' SNRs to the coordinator; return the new schedule, None without an answer."""
         schedule = self._control.ask_for_schedule(gains, self._liveness_wall_s)
         self.watch.lap("wait")
         return schedule
 
-    def _receive(self, exchange: Exchange, give_up: Callable[[], object]) -> None:
+    def _receive(
+        self, advance: Callable[[Stopwatch], bool], give_up: Callable[[], object], *, sleeps: bool = False
+    ) -> None:
         peers, membership, watch = self._peers, self._membership, self.watch
         membership.handle_news()
         watch.lap("send")
-        clock = RunningClock(monotonic)
+        longest_s = self._sleep_slice_wall_s if sleeps else SLICE_WALL_S
+        clock = RunningClock(monotonic, max_gap_s=longest_s)
+        awaited_round = peers.inbox.round + MAX_ROUND_ENDS * sleeps
         # A neighbour that was silent may be back: its frames count although they are not awaited.
         peers.drain()
         limit_s = 0.0 if peers.is_alone else self._limit_wall_s
@@ -103,14 +126,17 @@ class ExchangeLoop:
         inbox, self.is_stalled = peers.inbox, False
         self.has_reached_limit = False
         num_taken = num_seen = inbox.num_buckets_taken if isinstance(inbox, SyncInbox) else 0
-        while not exchange.advance(watch):
+        while not advance(watch):
             if isinstance(inbox, SyncInbox) and inbox.num_buckets_taken > num_taken:
                 num_taken, deadline = inbox.num_buckets_taken, min(clock() + self._liveness_wall_s, limit_s)
-            received = peers.receive(min(deadline - clock(), SLICE_WALL_S))
+            # The grace time of an absent coordinator counts only short waits in full.
+            slice_s = longest_s if sleeps and not self._control.absent else SLICE_WALL_S
+            received = peers.receive(min(deadline - clock(), slice_s))
             watch.lap("wait")
             now = clock()
             if not received or now >= next_look:  # the latter if frames keep coming
-                is_slow, outlook = membership.handle_news(), peers.look()
+                is_slow = membership.handle_news(awaited_round)
+                outlook = peers.look(awaited_round)
                 if outlook is Outlook.ARRIVING or num_taken > num_seen:
                     num_seen = num_taken
                     report_progress()  # others may wait for this device meanwhile

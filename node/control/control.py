@@ -580,7 +580,8 @@ class Control:
         Reports in quick succession are built together and share a message, which saves time at both ends.
         """
         self._unbuilt.append((build, sample))
-        self._send_reports_if_due(is_urgent=is_urgent)
+        if is_urgent or not current_turn():  # a worker's device sends them when it next looks for news
+            self._send_reports_if_due(is_urgent=is_urgent)
 
     def _build_reports(self) -> None:
         unbuilt, self._unbuilt = self._unbuilt, []

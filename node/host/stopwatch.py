@@ -60,8 +60,12 @@ class Stopwatch:
 
     def set_aside(self, stage: Stage, wall_s: float) -> None:
         """Move a part of the current lap to another stage."""
-        self._spent[stage] += wall_s
+        self.add(stage, wall_s)
         self._lap += wall_s
+
+    def add(self, stage: Stage, wall_s: float) -> None:
+        """Add time that is in no lap to a stage."""
+        self._spent[stage] += wall_s
 
     def skip(self) -> None:
         """Leave out the time since the last lap."""

@@ -10,6 +10,8 @@ from enum import StrEnum
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+import numpy as np
+
 from node.transport.transport import Delivery
 from protocol.arrays import Bytes
 from protocol.errors import FrameError
@@ -21,7 +23,9 @@ from protocol.wire.frame import (
     FLAG_LEAVES,
     FLAG_UNREAD,
     FLAG_VOID,
+    MAX_ROUND_ENDS,
     MODULATION_NUMBER,
+    ROUND_END,
     Header,
     Kind,
     codec_fields,
@@ -113,6 +117,8 @@ class FrameSpec:
     num_gossip_steps: int = 1
     """Parts 0 to num_gossip_steps - 1 are gossip steps; later parts belong to the schedule."""
     max_attempts: int = 1
+    has_round_ends: bool = False
+    """Whether the receiver is a client that sleeps through its idle rounds."""
 
     @classmethod
     def of(cls, welcome: Welcome, gossip_format: PartFormat) -> "FrameSpec":
@@ -183,6 +189,16 @@ class FrameSpec:
             return FrameStatus.NOT_A_NEIGHBOUR
         if header.incarnation != incarnation:
             return FrameStatus.OTHER_INCARNATION
+        if header.kind is Kind.ROUND_PASSED and self.has_round_ends:
+            return None if _has_round_ends(frame) else FrameStatus.FORMAT
         if header.kind in (Kind.ROUND_PASSED, Kind.ANNOUNCEMENT):
             return FrameStatus.FORMAT if header.payload_bytes or len(frame.payload) else None
         return None if self.fits(frame, scheduled) else FrameStatus.FORMAT
+
+
+def _has_round_ends(frame: Frame) -> bool:
+    """Say whether the payload of a frame is a list of finite times, which may be empty."""
+    num_ends, rest = divmod(len(frame.payload), np.dtype(ROUND_END).itemsize)
+    if rest or num_ends > MAX_ROUND_ENDS or len(frame.payload) != frame.header.payload_bytes:
+        return False
+    return bool(np.isfinite(np.frombuffer(frame.payload, ROUND_END)).all())

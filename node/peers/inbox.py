@@ -12,7 +12,7 @@ holds:
 """
 # See docs/decisions/0049-the-device-that-is-ahead-waits.md
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from math import inf
@@ -151,6 +151,8 @@ class SyncInbox:
         self.num_buckets_taken = 0
         self.heard: set[int] = set()
         """Neighbours with frames that the link layer has not looked at yet."""
+        self.round_ends = deque[Frame]()
+        """On a client that sleeps: the frames of kind ROUND_PASSED that it has not read yet."""
         self.keeps_void_frames = False
         """Whether void frames of any later round are kept; a server with a deadline may be far ahead."""
 
@@ -265,6 +267,8 @@ class SyncInbox:
                     sender.has_left, sender.last_round = True, min(sender.last_round, header.round)
                 else:
                     sender.position = max(sender.position, (header.round, SCHEDULED))
+                if self._expected.has_round_ends:
+                    self.round_ends.append(frame)
                 return verdict
             sender.keep(frame, is_of_this_round=verdict is FrameStatus.TAKEN)
             self.heard.add(header.sender)

@@ -31,6 +31,7 @@ from protocol.wire.frame import (
     HEADER_BYTES,
     MODULATION_NUMBER,
     PACING_KINDS,
+    ROUND_END,
     UNADAPTED,
     Adaptation,
     Header,
@@ -169,6 +170,24 @@ class Peers(Generic[InboxT_co]):
         """
         header = self._header(Kind.ROUND_PASSED, NOTHING, Stamp(air_s), round_, leaves=self.leaves)
         self._send(self.neighbours, header, NOTHING)
+
+    def send_round_ends(
+        self, devices: Iterable[int], round_: int, ends_air_s: Iterable[float], *, final: bool = False
+    ) -> None:
+        """Tell sleeping clients when the rounds before round_ have ended; final: the sender was stopped.
+
+        These frames do not count as bytes sent, since their number depends on the host.
+        """
+        outgoing = SendBuffer(np.fromiter(ends_air_s, ROUND_END).view(np.uint8))
+        before = self._bundles.bytes_sent
+        self._send(
+            devices, self._header(Kind.ROUND_PASSED, outgoing, Stamp(0.0, final=final), round_), outgoing
+        )
+        self._bytes_before += self._bundles.bytes_sent - before
+
+    def count_void_frames(self, number: int) -> None:
+        """Count void frames as bytes sent, although both ends of their link do without them."""
+        self._bytes_before -= number * HEADER_BYTES
 
     def end_waits(self, round_: int, air_s: float, *, always: bool) -> None:
         """Announce a round without sending its frames, if a neighbour may otherwise wait in vain."""

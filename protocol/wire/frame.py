@@ -74,8 +74,8 @@ class Kind(IntEnum):
     """Share of full power that each fading block of the receiver's own analog frame was given, float32
     each."""
     ROUND_PASSED = 4
-    """No payload: the sender sends no more frames of rounds before `round`; if it leaves, no frames at
-    all."""
+    """The sender sends no more frames of rounds before `round`; if it leaves, no frames at all. Only a client
+    that sleeps gets a payload: the simulated times at which the last of these rounds ended, float64 each."""
     AMPLITUDES = 5
     """Parameters of the sender, or their changes, as amplitudes of analog symbols."""
     REFRESHED = 6
@@ -94,6 +94,9 @@ class Kind(IntEnum):
     """A message of a collective call (notice.py)."""
 
 
+ROUND_END = "<f8"
+MAX_ROUND_ENDS = 32
+"""The most times in a frame of kind ROUND_PASSED; the limit for messages admits so many with any model."""
 _KIND_OF = {kind.value: kind for kind in Kind}
 PACING_KINDS = (Kind.PARAMETERS, Kind.AMPLITUDES, Kind.ANNOUNCEMENT, Kind.STATE)
 """Frames with which a gossip step may begin; they show the progress of their sender."""

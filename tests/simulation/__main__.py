@@ -11,7 +11,7 @@ from time import process_time
 from tests.simulation.drawing import with_calls, with_service_fault
 from tests.simulation.interruptions import draw_interruption
 from tests.simulation.invariants import applied
-from tests.simulation.runner import FLEETS, draw, simulate
+from tests.simulation.runner import FLEETS, draw, draw_sleeping, simulate
 
 
 def main(arguments=None):
@@ -23,6 +23,7 @@ def main(arguments=None):
     parser.add_argument("--calls", action="store_true", help="add collective calls and a final average")
     parser.add_argument("--impatient", action="store_true", help="use only servers that need not wait")
     parser.add_argument("--interruptions", action="store_true", help="stop all devices, or the server")
+    parser.add_argument("--sleeping", action="store_true", help="use only sampled clients in workers")
     parser.add_argument("--stop", action="store_true", help="stop at the first failure")
     parser.add_argument("--verbose", action="store_true", help="print the transcript of each plan")
     args = parser.parse_args(arguments)
@@ -33,6 +34,7 @@ def main(arguments=None):
 
     for seed in range(args.first_seed, args.first_seed + args.plans):
         plan = draw_interruption(seed) if args.interruptions else draw(seed, is_impatient=args.impatient)
+        plan = draw_sleeping(seed) if args.sleeping else plan
         if plan.mode not in args.mode or (args.impatient and plan.mode == "standalone"):
             continue
         num_plans += 1
@@ -49,6 +51,7 @@ def main(arguments=None):
             print(f"seed {seed}: {traceback.format_exception_only(error)[0].splitlines()[0]}\n  {plan}")
             options = "--plans 1 --verbose" + " --service" * args.service + " --calls" * args.calls
             options += " --impatient" * args.impatient + " --interruptions" * args.interruptions
+            options += " --sleeping" * args.sleeping
             print(f"  replay: {parser.prog} --first-seed {seed} {options}")
             if args.stop:
                 break

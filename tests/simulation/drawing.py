@@ -96,6 +96,25 @@ def with_impatient_server(plan):
     return replace(plan, faults=tuple(faults), settings=merged(settings, {"runtime": runtime}), slow_s=slow_s)
 
 
+def with_sleeping_clients(plan):
+    """Replace the method by a server that samples few clients, which run in workers.
+
+    It has its own random stream, so the faults stay; they now hit whole workers.
+    """
+    random = Random(f"sleeping {plan.seed}")  # noqa: S311
+    settings = {key: one for key, one in plan.settings.items() if key not in ("aggregation", "codec")}
+    settings = merged(settings, random.choice(SERVERS))
+    sampled = {
+        "devices": 7,
+        "rounds": 14,
+        "data": {"num_features": 50},
+        "aggregation": {"kind": "server", "participation": random.choice((0.15, 0.3))},
+        "graph": {"kind": "star"},
+        "resources": {"devices_per_process": random.choice((2, 3, 7))},
+    }
+    return replace(plan, settings=merged(settings, sampled), step_s=plan.step_s / 2)
+
+
 def with_timed_rounds(plan):
     """Let a slow device end its local steps by time, unless the method needs equally many on all devices."""
     aggregation = plan.settings.get("aggregation", {})

@@ -6,7 +6,13 @@ from functools import partial
 from tests.simulation import interruptions
 from tests.simulation.calls import calls_agree
 from tests.simulation.coordinated import Local, Sites
-from tests.simulation.drawing import draw_coordinated, with_buckets, with_impatient_server, with_timed_rounds
+from tests.simulation.drawing import (
+    draw_coordinated,
+    with_buckets,
+    with_impatient_server,
+    with_sleeping_clients,
+    with_timed_rounds,
+)
 from tests.simulation.invariants import timed_rounds_end_early
 from tests.simulation.scripts import Scripts, StandaloneScripts, draw_sites
 from tests.simulation.standalone import Standalone, draw_standalone
@@ -29,6 +35,12 @@ def draw(seed, *, is_impatient=False):
         plan = with_impatient_server(plan)
     if seed % 7 == 6:
         plan = with_timed_rounds(plan)
+    return with_buckets(plan) if seed % 4 == 3 else plan
+
+
+def draw_sleeping(seed):
+    """Return a plan whose idle clients sleep."""
+    plan = with_sleeping_clients(draw_coordinated(seed, "local"))
     return with_buckets(plan) if seed % 4 == 3 else plan
 
 

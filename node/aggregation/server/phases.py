@@ -155,6 +155,10 @@ class RoundPhase(ABC):
         """Return the devices from which it receives a frame in a round, void or not."""
         return {}
 
+    def idle_clients(self, round_: int) -> frozenset[int]:
+        """Return the clients that sleep in a round."""
+        return self._star(round_).idle
+
     def state_dict(self) -> State:
         """Return what it keeps between rounds. The states of a device's phases are merged into one."""
         return self._codec.state_dict()
@@ -294,9 +298,10 @@ class Gather(RoundPhase):
         self._method.load_state_dict(state)
 
     def senders(self, round_: int) -> Mapping[int, Turn]:
-        """Return all clients."""
+        """Return all clients that do not sleep."""
         star = self._star(round_)
-        return {**dict.fromkeys(star.clients, Turn()), **star.uplinks}
+        awake = (client for client in star.clients if client not in star.idle)
+        return {**dict.fromkeys(awake, Turn()), **star.uplinks}
 
     def begin(self, round_: Round) -> Program:
         """Listen to all clients, and return the program that combines their vectors."""
@@ -356,7 +361,7 @@ class Broadcast(RoundPhase):
         if self._links.acknowledged and not self._radio.grid.access.has_ideal_downlink:
             yield from sent
             self._codec.acknowledge({device: outbound for outbound in sent for device in outbound.turns})
-        others = [device for device in star.clients if device not in turns]
+        others = [device for device in star.clients if device not in turns and device not in star.idle]
         self._link.send_void(self.buckets[0], others, self._link.end_air_s if self._is_last else 0.0)
 
     def _is_free(self, round_: Round, device: int, turn: Turn) -> bool:

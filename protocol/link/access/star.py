@@ -37,6 +37,8 @@ class Star(NamedTuple):
     clients: tuple[int, ...]
     uplinks: Mapping[int, Turn]
     downlinks: Mapping[int, Turn]
+    idle: frozenset[int] = frozenset()
+    """Clients that sleep, and whose links carry not even a void frame."""
 
 
 class Signalling(NamedTuple):
