@@ -1,29 +1,28 @@
-"""Whole sweeps against release 0.7 and a researcher's own scripts: `python -m benchmarks.studies`.
+"""Whole sweeps against earlier releases and a researcher's own scripts: `python -m benchmarks.studies`.
 
 All processes of a command count, also its fork server. Fashion-MNIST is downloaded if it is missing.
 """
 
 import argparse
-import ctypes
 import hashlib
 import json
 import os
 import re
-import resource
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import chdir, contextmanager, nullcontext, suppress
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import chdir
 from dataclasses import dataclass
+from functools import partial
 from math import nan
 from pathlib import Path
-from shutil import rmtree
+from shutil import copy
 from statistics import fmean, median
-from threading import Event, Thread
-from time import monotonic
+from tempfile import TemporaryDirectory
 
-import psutil
+import tomli_w
 
-from benchmarks.support.checkouts import THIS_CHECKOUT, check_repeats, in_turns, parse_checkout, run_command
+from benchmarks.support.checkouts import THIS_CHECKOUT, check_repeats, in_turns, parse_checkout
 from benchmarks.support.goals import Goal, judge
 from benchmarks.support.measuring import measuring
 from benchmarks.support.runs import RUN_WALL_S, environment
@@ -31,16 +30,28 @@ from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.program import output_of
 from node.workloads.images.files import data_folder
 
-RELEASE_COMMIT = "aaff08b5"
-"""Release 0.7. The goals are relative to it, so it stays when the Makefile's `RELEASE` moves on."""
-SCRIPT = Path(__file__).resolve().parent / "support" / "plain_study.py"
-RELEASE = "release 0.7"
+RELEASES = {"0.7": "aaff08b5", "0.8": "2145e48e"}
+"""The goals are relative to these commits, so they stay when the Makefile's `RELEASE` moves on."""
+SUPPORT = Path(__file__).resolve().parent / "support"
 OURS = "this checkout"
 SCRIPTS = {"loop": "loop script", "vmap": "vmap script"}
-JOBS = 2
-LOOK_WALL_S = 0.5
-PR_SET_CHILD_SUBREAPER = 36
+TITLES = {OURS: OURS} | {release: f"release {release}" for release in RELEASES} | SCRIPTS
+STUDY_WALL_S = 3600
 FASHION = '[data]\nkind = "fashion_mnist"\npartition = "dirichlet"\n'
+ONE_WORKER = "resources.devices_per_process=2000"
+LARGE = "model.kind=mlp data.partition=iid data.max_test_samples=1000 training.evaluate_every=10"
+SAMPLED = f"{LARGE} {ONE_WORKER} method=fedavg aggregation.server_trains=false aggregation.participation=0.1"
+LARGE_SCRIPT = "--model=mlp --iid --test-samples=1000 --evaluate-every=10 --seeds=1"
+SAMPLED_SCRIPT = f"{LARGE_SCRIPT} --server --participation=0.1"
+
+SCALING = "scaling"
+RING = (
+    f"model.kind=mlp data.partition=iid data.max_test_samples=100 training.evaluate_every=0 {ONE_WORKER} "
+    "runtime.checkpoint_every=1000000"
+)
+RING_ROUNDS = {20: (8, 328), 400: (8, 24)}
+"""The short and the long run for each number of devices. Both differences are 6,400 rounds of a device."""
+MAX_SCALING_RATIO = 1.3
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,35 +59,72 @@ class Study:
     """A sweep, the same study as options of the script, and its goals."""
 
     file: str = "fashion.toml"
-    axes: str = "seed=1:2"
+    axes: str = "seed=1"
+    jobs: int = 1
     settings: str = ""
-    script_options: str = ""
-    max_cpu_ratio: float
-    """Relative to release 0.7."""
-    max_wall_ratio: float = 1.0
+    script_options: str | None = None
+    """None: the script has no such study."""
+    max_cpu_ratios: Mapping[str, float]
+    """Relative to each release that the study is compared with."""
+    max_wall_ratio: float | None = None
     """Relative to the loop script."""
+    measures_memory: bool = False
     max_job_gb: float | None = None
-    """None: memory is not measured."""
 
 
 STUDIES = {
-    "tutorial": Study(file="activity.toml", axes="radio.packet_loss=0:0.8:0.2 seed=1:3", max_cpu_ratio=0.45),
+    "tutorial": Study(
+        file="activity.toml",
+        axes="radio.packet_loss=0:0.8:0.2 seed=1:3",
+        jobs=2,
+        script_options="",
+        max_cpu_ratios={"0.7": 0.45, "0.8": 1.03},
+        max_wall_ratio=1.0,
+    ),
     "perceptron": Study(
+        axes="seed=1:2",
+        jobs=2,
         settings="model.kind=mlp devices=20 rounds=20 radio.kind=digital",
         script_options="--model=mlp --devices=20 --rounds=20",
-        max_cpu_ratio=0.42,
+        max_cpu_ratios={"0.7": 0.42, "0.8": 1.03},
+        max_wall_ratio=1.0,
     ),
     "cnn": Study(
+        axes="seed=1:2",
+        jobs=2,
         settings="model.kind=cnn devices=20 rounds=3 radio.kind=digital data.max_test_samples=1000",
         script_options="--model=cnn --devices=20 --rounds=3 --test-samples=1000",
-        max_cpu_ratio=0.55,
+        max_cpu_ratios={"0.7": 0.55, "0.8": 1.03},
+        max_wall_ratio=1.0,
     ),
     "clients": Study(
+        axes="seed=1:2",
+        jobs=2,
         settings="model.kind=mlp devices=101 rounds=10 method=fedavg aggregation.server_trains=false",
         script_options="--model=mlp --devices=100 --rounds=10 --server",
-        max_cpu_ratio=0.38,
+        max_cpu_ratios={"0.7": 0.38, "0.8": 1.03},
         max_wall_ratio=1.2,
+        measures_memory=True,
         max_job_gb=1.5,
+    ),
+    "ring-100": Study(
+        settings=f"{LARGE} {ONE_WORKER} devices=100 rounds=30",
+        script_options=f"{LARGE_SCRIPT} --devices=100 --rounds=30",
+        max_cpu_ratios={"0.8": 1.0},
+    ),
+    "10-of-100": Study(
+        settings=f"{SAMPLED} devices=101 rounds=150",
+        script_options=f"{SAMPLED_SCRIPT} --devices=100 --rounds=150",
+        max_cpu_ratios={"0.8": 0.6},
+    ),
+    "100-of-1000": Study(
+        settings=f"{SAMPLED} devices=1001 rounds=30",
+        script_options=f"{SAMPLED_SCRIPT} --devices=1000 --rounds=30",
+        max_cpu_ratios={"0.8": 0.5},
+        measures_memory=True,
+    ),
+    "dataset": Study(
+        file="items.toml", settings=f"{LARGE} devices=20 rounds=30", max_cpu_ratios={"0.8": 0.7}
     ),
 }
 
@@ -103,61 +151,70 @@ def main() -> None:
     """Measure and print the ratios; exit with 1 if a goal is missed."""
     args = parse_arguments()
     print(environment())
-    # The fork server outlives its command, and its CPU time counts only for the process that reaps it.
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     goals = []
     with measuring() as (folder, interrupt), chdir(folder):
-        checkouts = {RELEASE: args.release or extract_release(interrupt), OURS: THIS_CHECKOUT}
-        prepare([STUDIES[name] for name in args.cases], checkouts, interrupt)
-        for name in args.cases:
-            programs = [*checkouts, *args.scripts]
-            measured = {program: list[Measurement]() for program in programs}
-            for program in in_turns(programs, args.repeats):
-                if program in SCRIPTS:
-                    one = run_script(STUDIES[name], program, interrupt)
-                else:
-                    one = run_sweep(STUDIES[name], checkouts[program], interrupt)
-                measured[program].append(one)
-                print(f"{name}, {SCRIPTS.get(program, program)}: {one}", flush=True)
-            goals += compare(name, measured)
+        studies = {name: STUDIES[name] for name in args.cases if name != SCALING}
+        checkouts = {OURS: THIS_CHECKOUT}
+        for release in args.references:
+            if any(release in study.max_cpu_ratios for study in studies.values()):
+                given = args.release if release == "0.8" else None
+                checkouts[release] = given or extract_release(release, interrupt)
+        prepare(checkouts, interrupt, needs_images=args.cases != ["tutorial"])
+        for name in studies:
+            measured = measure_study(name, checkouts, args, interrupt)
+            goals += compare(name, measured, at_once=args.at_once)
+        if SCALING in args.cases:
+            goals.append(measure_scaling(args, interrupt))
     judge(goals)
 
 
 def parse_arguments() -> argparse.Namespace:
     """Return the options of the command line."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.studies", description=__doc__)
-    parser.add_argument("--cases", nargs="+", choices=STUDIES, default=list(STUDIES), help="(default: all)")
+    cases = [*STUDIES, SCALING]
+    parser.add_argument("--cases", nargs="+", choices=cases, default=cases, help="(default: all)")
+    parser.add_argument(
+        "--references", nargs="*", choices=RELEASES, default=list(RELEASES), help="(default: both)"
+    )
     parser.add_argument(
         "--scripts", nargs="*", choices=SCRIPTS, default=list(SCRIPTS), help="(default: both)"
     )
     parser.add_argument("--repeats", type=int, default=3, help="of each program (default: %(default)s)")
     parser.add_argument(
-        "--release", type=parse_checkout, metavar="DIR", help="the sources of release 0.7 (default: from git)"
+        "--release", type=parse_checkout, metavar="DIR", help="the sources of release 0.8 (default: from git)"
+    )
+    parser.add_argument(
+        "--at-once",
+        action="store_true",
+        help="run the programs of a case at the same time, and compare only their CPU times",
     )
     args = parser.parse_args()
     check_repeats(parser, args.repeats, None)
     return args
 
 
-def extract_release(interrupt: Interrupt) -> Path:
-    """Write the sources of release 0.7 into a new folder, and return it."""
-    sources = Path("release").absolute()
+def extract_release(release: str, interrupt: Interrupt) -> Path:
+    """Write the sources of a release into a new folder, and return it."""
+    sources = Path(f"release-{release}").absolute()
     sources.mkdir()
-    archive = ["git", "-C", str(THIS_CHECKOUT), "archive", f"--output={sources}.tar", RELEASE_COMMIT]
+    archive = ["git", "-C", str(THIS_CHECKOUT), "archive", f"--output={sources}.tar", RELEASES[release]]
     for command in (archive, ["tar", "-xf", f"{sources}.tar", "-C", str(sources)]):
         output_of(command[0], command, interrupt, timeout_wall_s=RUN_WALL_S)
     return sources
 
 
-def prepare(studies: Sequence[Study], checkouts: Mapping[str, Path], interrupt: Interrupt) -> None:
+def prepare(checkouts: Mapping[str, Path], interrupt: Interrupt, *, needs_images: bool) -> None:
     """Write the files of the studies into the current folder, and do all that happens only once on a host."""
     tutorial = (THIS_CHECKOUT / "docs" / "tutorial.md").read_text(encoding="utf-8")
     files = dict(re.findall(r"```(?:python|toml)\n# (\S+)\n(.*?)```", tutorial, re.DOTALL))
-    for name, text in (files | {"fashion.toml": FASHION}).items():
+    items = {"kind": "fashion_items:data", "options": {"folder": str(data_folder() / "fashion-mnist")}}
+    files |= {"fashion.toml": FASHION, "items.toml": tomli_w.dumps({"data": items})}
+    for name, text in files.items():
         Path(name).write_text(text, encoding="utf-8")
+    copy(SUPPORT / "fashion_items.py", ".")
     run_python(["make_data.py"], interrupt)
-    for file in {study.file for study in studies}:
-        run_python(["-m", "node", "--fetch", file], interrupt)
+    if needs_images:
+        run_python(["-m", "node", "--fetch", "fashion.toml"], interrupt)
     for checkout in checkouts.values():
         packages = [str(checkout / name) for name in ("coordinator", "hearsay", "node", "protocol")]
         run_python(["-m", "compileall", "-q", *packages], interrupt)
@@ -169,65 +226,86 @@ def run_python(arguments: Sequence[str], interrupt: Interrupt) -> str:
     return output_of(" ".join(arguments[:2]), command, interrupt, timeout_wall_s=RUN_WALL_S)
 
 
+def measure_study(
+    name: str, checkouts: Mapping[str, Path], args: argparse.Namespace, interrupt: Interrupt
+) -> dict[str, list[Measurement]]:
+    """Run a study with each program that it is compared with, and return the repeats of each."""
+    study = STUDIES[name]
+    programs = {
+        program: partial(run_sweep, study, program, checkout, interrupt)
+        for program, checkout in checkouts.items()
+        if program in (OURS, *study.max_cpu_ratios)
+    }
+    if study.script_options is not None:
+        programs |= {mode: partial(run_script, study, mode, interrupt) for mode in args.scripts}
+    titled = {f"{name}, {TITLES[program]}": run for program, run in programs.items()}
+    return dict(zip(programs, repeat(titled, args), strict=True))
+
+
+def measure_scaling(args: argparse.Namespace, interrupt: Interrupt) -> Goal:
+    """Compare the CPU time of a device's round on a large ring with that on a small one."""
+    lengths = []
+    for length in range(2):
+        programs = {}
+        for devices, rounds in RING_ROUNDS.items():
+            study = Study(settings=f"{RING} devices={devices} rounds={rounds[length]}", max_cpu_ratios={})
+            title = f"{SCALING}, {devices} devices, {rounds[length]} rounds"
+            programs[title] = partial(run_sweep, study, OURS, THIS_CHECKOUT, interrupt)
+        lengths.append(repeat(programs, args))
+    return compare_rings(*lengths)
+
+
+def repeat(
+    programs: Mapping[str, Callable[[], Measurement]], args: argparse.Namespace
+) -> list[list[Measurement]]:
+    """Run programs in turns or at once, print each result with its title, and return the repeats of each."""
+    measured = {title: list[Measurement]() for title in programs}
+    groups = [list(programs)] if args.at_once else [[title] for title in programs]
+    for group in in_turns(groups, args.repeats):
+        with ThreadPoolExecutor(len(group)) as threads:
+            for title, one in zip(group, threads.map(lambda title: programs[title](), group), strict=True):
+                measured[title].append(one)
+                print(f"{title}: {one}", flush=True)
+    return list(measured.values())
+
+
 def run_script(study: Study, mode: str, interrupt: Interrupt) -> Measurement:
     """Run a study with the plain script."""
     data = data_folder() / "fashion-mnist" if study.file == "fashion.toml" else "activity.npz"
-    with timed() as measurement:
-        answer = run_python([str(SCRIPT), mode, str(data), *study.script_options.split()], interrupt)
-    measurement.accuracy = json.loads(answer)["score_mean"]
-    return measurement
+    arguments = [str(SUPPORT / "plain_study.py"), mode, str(data), *(study.script_options or "").split()]
+    printed = run_timed(SCRIPTS[mode], arguments, THIS_CHECKOUT, interrupt)
+    answer, usage = map(json.loads, printed[-2:])
+    return Measurement(usage["cpu_s"], usage["wall_s"], accuracy=answer["score_mean"])
 
 
-def run_sweep(study: Study, checkout: Path, interrupt: Interrupt) -> Measurement:
+def run_sweep(study: Study, program: str, checkout: Path, interrupt: Interrupt) -> Measurement:
     """Run a study with the sources of a checkout."""
-    out = Path("sweep")
-    arguments = ["sweep", study.file, *study.axes.split(), f"--jobs={JOBS}", f"--out={out}"]
-    arguments += [f"--set={setting}" for setting in study.settings.split()]
-    # Reading the memory of the release's 200 processes would slow them.
-    has_memory = study.max_job_gb is not None and checkout == THIS_CHECKOUT
-    with timed() as measurement, watching_memory(measurement) if has_memory else nullcontext():
-        run_command(checkout, arguments, interrupt)
-    summaries = [json.loads(file.read_bytes()) for file in out.rglob("summary.json")]
-    measurement.accuracy = fmean(summary["score_mean"] for summary in summaries)
-    measurement.parameters = hash_of_parameters(out)
-    rmtree(out)
-    return measurement
+    # Reading the memory of the 200 processes of release 0.7 would slow them.
+    has_memory = study.measures_memory and program != "0.7"
+    with TemporaryDirectory(dir=".") as folder:
+        out = Path(folder, "sweep")
+        arguments = ["-m", "coordinator", "sweep", study.file, *study.axes.split(), f"--out={out}"]
+        arguments += [f"--jobs={study.jobs}", *(f"--set={setting}" for setting in study.settings.split())]
+        printed = run_timed(f"the sweep of {checkout}", arguments, checkout, interrupt, has_memory=has_memory)
+        usage = json.loads(printed[-1])
+        summaries = [json.loads(file.read_bytes()) for file in out.rglob("summary.json")]
+        return Measurement(
+            usage["cpu_s"],
+            usage["wall_s"],
+            job_gb=usage["peak_bytes"] / study.jobs / 1e9,
+            accuracy=fmean(summary["score_mean"] for summary in summaries),
+            parameters=hash_of_parameters(out),
+        )
 
 
-@contextmanager
-def timed() -> Iterator[Measurement]:
-    """Yield a measurement that gets its times once all processes of the context have ended."""
-    measurement = Measurement()
-    before_s = _reaped_cpu_s()
-    began_s = monotonic()
-    yield measurement
-    with suppress(ChildProcessError):
-        while True:
-            os.wait()
-    measurement.wall_s = monotonic() - began_s
-    measurement.cpu_s = _reaped_cpu_s() - before_s
-
-
-@contextmanager
-def watching_memory(measurement: Measurement) -> Iterator[None]:
-    """Record the peak memory of all descendants of this process."""
-    has_ended = Event()
-
-    def watch() -> None:
-        while not has_ended.wait(LOOK_WALL_S):
-            total_bytes = 0
-            for process in psutil.Process().children(recursive=True):
-                with suppress(psutil.Error):
-                    total_bytes += process.memory_full_info().pss
-            measurement.job_gb = max(measurement.job_gb, total_bytes / JOBS / 1e9)
-
-    thread = Thread(target=watch)
-    thread.start()
-    try:
-        yield
-    finally:
-        has_ended.set()
-        thread.join()
+def run_timed(
+    name: str, arguments: Sequence[str], checkout: Path, interrupt: Interrupt, *, has_memory: bool = False
+) -> list[str]:
+    """Run Python with a checkout; return the lines of its output, and then that of `tree_usage.py`."""
+    python = [sys.executable, "-P"]
+    command = [*python, str(SUPPORT / "tree_usage.py"), *["--memory"] * has_memory, *python, *arguments]
+    variables = os.environ | {"PYTHONPATH": str(checkout)}
+    return output_of(name, command, interrupt, timeout_wall_s=STUDY_WALL_S, variables=variables).splitlines()
 
 
 def hash_of_parameters(folder: Path) -> str:
@@ -241,8 +319,11 @@ def hash_of_parameters(folder: Path) -> str:
     return hashlib.sha256(b"".join(sorted(hashes))).hexdigest() if hashes else ""
 
 
-def compare(name: str, measured: Mapping[str, Sequence[Measurement]]) -> list[Goal]:
-    """Print the median ratios of this checkout to each other program, and return the goals of a study."""
+def compare(name: str, measured: Mapping[str, Sequence[Measurement]], *, at_once: bool = False) -> list[Goal]:
+    """Print the median ratios of this checkout to each other program, and return the goals of a study.
+
+    at_once: whether the programs competed for the cores, so that their wall-clock times mean nothing.
+    """
     study = STUDIES[name]
     ours = measured[OURS]
     goals = []
@@ -250,21 +331,35 @@ def compare(name: str, measured: Mapping[str, Sequence[Measurement]]) -> list[Go
         pairs = list(zip(ours, measured[program], strict=True))
         cpu = median(own.cpu_s / other.cpu_s for own, other in pairs)
         wall = median(own.wall_s / other.wall_s for own, other in pairs)
-        print(f"{name}, relative to {SCRIPTS.get(program, program)}: CPU {cpu:.2f}, wall clock {wall:.2f}")
-        if program == RELEASE:
+        ratios = f"CPU {cpu:.2f}" if at_once else f"CPU {cpu:.2f}, wall clock {wall:.2f}"
+        print(f"{name}, relative to {TITLES[program]}: {ratios}")
+        if program in RELEASES:
             unequal = sum(not own.parameters or own.parameters != other.parameters for own, other in pairs)
-            goals.append(Goal(f"{name}: sweeps with other parameters than 0.7", unequal, 0, is_required=True))
-            goals.append(Goal(f"{name}: CPU time over that of 0.7", cpu, study.max_cpu_ratio))
-        elif program == "loop":
+            title = f"{name}: sweeps with other parameters than {program}"
+            goals.append(Goal(title, unequal, 0, is_required=True))
+            goals.append(Goal(f"{name}: CPU time over that of {program}", cpu, study.max_cpu_ratios[program]))
+        elif program == "loop" and study.max_wall_ratio is not None and not at_once:
             goals.append(Goal(f"{name}: wall-clock time over the loop script", wall, study.max_wall_ratio))
     if study.max_job_gb is not None:
         goals.append(Goal(f"{name}: memory per job [GB]", max(one.job_gb for one in ours), study.max_job_gb))
     return goals
 
 
-def _reaped_cpu_s() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
+def compare_rings(short: Sequence[Sequence[Measurement]], long: Sequence[Sequence[Measurement]]) -> Goal:
+    """Return the goal for scaling, from the repeats of the short and the long run of each ring.
+
+    The difference of the two lengths removes the fixed cost of imports, start and final evaluation.
+    """
+    rounds_s = []
+    for (devices, (few, many)), shorts, longs in zip(RING_ROUNDS.items(), short, long, strict=True):
+        extra_s = (one.cpu_s - other.cpu_s for one, other in zip(longs, shorts, strict=True))
+        rounds_s.append([one / (devices * (many - few)) for one in extra_s])
+        print(f"{SCALING}, {devices} devices: {1000 * median(rounds_s[-1]):.1f} ms per device and round")
+    # Noise can make a difference negative, which must not meet the goal.
+    is_valid = min(map(min, rounds_s)) > 0
+    ratio = median(large / small for small, large in zip(*rounds_s, strict=True)) if is_valid else nan
+    title = f"{SCALING}: CPU time of a device's round among {max(RING_ROUNDS)} over {min(RING_ROUNDS)}"
+    return Goal(title, ratio, MAX_SCALING_RATIO)
 
 
 if __name__ == "__main__":

@@ -46,14 +46,18 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--test-samples", type=int, default=10_000)
     parser.add_argument("--server", action="store_true", help="average at a server, and not on a ring")
+    parser.add_argument("--participation", type=float, default=1, help="of the clients of a server")
+    parser.add_argument("--evaluate-every", type=int, default=1)
+    parser.add_argument("--seeds", type=int, default=2, help="runs on Fashion-MNIST")
+    parser.add_argument("--iid", action="store_true", help="split Fashion-MNIST evenly and at random")
     args = parser.parse_args()
     torch.set_num_threads(1)
     torch.manual_seed(1)
     if args.model == "tutorial":
         scores = sweep_packet_loss(args)
     else:
-        data = fashion_mnist(args.data, args.devices, args.test_samples)
-        scores = [run(args, data, None) for _ in range(2)]
+        data = fashion_mnist(args.data, args.devices, args.test_samples, is_iid=args.iid)
+        scores = [run(args, data, None) for _ in range(args.seeds)]
     print(json.dumps({"score_mean": float(np.mean(scores))}))
 
 
@@ -76,8 +80,8 @@ def sweep_packet_loss(args: argparse.Namespace) -> list[float]:
     return list(scores.mean(1))
 
 
-def fashion_mnist(folder: Path, num_devices: int, num_test: int) -> Data:
-    """Return standardised images, and shares whose classes follow a Dirichlet distribution."""
+def fashion_mnist(folder: Path, num_devices: int, num_test: int, *, is_iid: bool) -> Data:
+    """Return standardised images, and shares that are IID or have a Dirichlet mix of classes."""
 
     def read(name: str, header_bytes: int) -> Tensor:
         return torch.tensor(np.frombuffer(gzip.decompress((folder / name).read_bytes()), "u1")[header_bytes:])
@@ -88,10 +92,13 @@ def fashion_mnist(folder: Path, num_devices: int, num_test: int) -> Data:
 
     y = read("train-labels-idx1-ubyte.gz", 8).long()
     test_y = read("t10k-labels-idx1-ubyte.gz", 8).long()
-    chances = torch.distributions.Dirichlet(torch.full((num_devices,), 0.5)).sample((10,))
-    owners = torch.empty_like(y)
-    for label, of_devices in enumerate(chances):
-        owners[y == label] = torch.multinomial(of_devices, int((y == label).sum()), replacement=True)
+    if is_iid:
+        owners = torch.randperm(len(y)) % num_devices
+    else:
+        chances = torch.distributions.Dirichlet(torch.full((num_devices,), 0.5)).sample((10,))
+        owners = torch.empty_like(y)
+        for label, of_devices in enumerate(chances):
+            owners[y == label] = torch.multinomial(of_devices, int((y == label).sum()), replacement=True)
     shares = [torch.where(owners == device)[0] for device in range(num_devices)]
     return Data(images("train"), y, images("t10k")[:num_test], test_y[:num_test], shares)
 
@@ -110,17 +117,22 @@ def network(name: str) -> nn.Module:
 
 
 def run(args: argparse.Namespace, data: Data, packet_loss: float | None) -> float:
-    """Train, exchange and evaluate in each round; return the last mean accuracy."""
+    """Train, exchange and evaluate; return the last mean accuracy."""
     net = network(args.model)
-    models = parameters_to_vector(net.parameters()).detach().repeat(args.devices, 1)
+    num_active = round(args.participation * args.devices)
+    models = parameters_to_vector(net.parameters()).detach().repeat(num_active, 1)
     train_ = train_in_turn_ if args.mode == "loop" else train_at_once_
     scores = []
-    for _ in range(args.rounds):
-        rows = [share[torch.randint(len(share), (LOCAL_STEPS, BATCH_SIZE))] for share in data.shares]
+    shares = data.shares
+    for number in range(1, args.rounds + 1):
+        if num_active < args.devices:
+            shares = [data.shares[client] for client in torch.randperm(args.devices)[:num_active]]
+        rows = [share[torch.randint(len(share), (LOCAL_STEPS, BATCH_SIZE))] for share in shares]
         train_(net, models, data, torch.stack(rows))
         models = exchange(models, packet_loss, has_server=args.server)
-        evaluated = models[:1] if args.server else models
-        scores = [evaluate(net, model, data, EVALUATION_BATCH[args.model]) for model in evaluated]
+        if number % args.evaluate_every == 0 or number == args.rounds:
+            evaluated = models[:1] if args.server else models
+            scores = [evaluate(net, model, data, EVALUATION_BATCH[args.model]) for model in evaluated]
     return float(np.mean([accuracy for accuracy, _ in scores]))
 
 

@@ -1,20 +1,42 @@
 """The verdicts of the benchmark of whole sweeps."""
 
+import json
+import subprocess
+import sys
+
+import pytest
 import torch
 from safetensors.torch import save_file
 
-from benchmarks.studies import OURS, RELEASE, Measurement, compare, hash_of_parameters
+from benchmarks.studies import OURS, SUPPORT, Measurement, compare, compare_rings, hash_of_parameters
 
 
 def test_goals_are_medians_of_paired_ratios():
     measured = {
         OURS: [Measurement(cpu_s, 13, job_gb, parameters="a") for cpu_s, job_gb in ((3, 1), (7, 2), (9, 1))],
-        RELEASE: [Measurement(cpu_s, 1, parameters=one) for cpu_s, one in ((10, "a"), (20, "b"), (10, "a"))],
+        "0.7": [Measurement(cpu_s, 1, parameters=one) for cpu_s, one in ((10, "a"), (20, "b"), (10, "a"))],
+        "0.8": [Measurement(5, 1, parameters="a")] * 3,
         "loop": [Measurement(1, 10)] * 3,
         "vmap": [Measurement(1, 1)] * 3,
     }
     goals = [(goal.measured, goal.limit, goal.is_met) for goal in compare("clients", measured)]
-    assert goals == [(1, 0, False), (0.35, 0.38, True), (1.3, 1.2, False), (2, 1.5, False)]
+    assert goals[:4] == [(1, 0, False), (0.35, 0.38, True), (0, 0, True), (1.4, 1.03, False)]
+    assert goals[4:] == [(1.3, 1.2, False), (2, 1.5, False)]
+    assert [goal.limit for goal in compare("clients", measured, at_once=True)] == [0, 0.38, 0, 1.03, 1.5]
+
+
+def test_scaling_leaves_out_the_fixed_cost():
+    short = [[Measurement(5)], [Measurement(80)]]
+    goal = compare_rings(short, [[Measurement(5 + 64)], [Measurement(80 + 96)]])
+    assert (goal.measured, goal.is_met) == (pytest.approx(1.5), False)
+    assert not compare_rings(short, [[Measurement(5 + 64)], [Measurement(79)]]).is_met
+
+
+@pytest.mark.processes
+def test_usage_counts_a_process_that_outlives_its_command():
+    orphan = "import os, time\nif not os.fork():\n    while time.process_time() < 0.3: pass"
+    command = [sys.executable, SUPPORT / "tree_usage.py", sys.executable, "-c", orphan]
+    assert json.loads(subprocess.check_output(command))["cpu_s"] >= 0.3
 
 
 def test_hash_covers_only_the_values_of_final_models(tmp_path):
