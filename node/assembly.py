@@ -351,7 +351,8 @@ def _start_or_resume(participant: Participant, records: RoundRecords, learner: _
         remove_verdict(participant.files.own_folder, device)
     own_seed = sub_seed(experiment.seed, Purpose.BATCHES, a=device)  # for dropout and draws of components
     seed_generators(own_seed)
-    torch.cuda.manual_seed_all(own_seed)
+    if torch.cuda.is_available():  # otherwise torch would only record a traceback for later
+        torch.cuda.manual_seed_all(own_seed)
     if participant.start.resume:
         records.checkpoints.restore(participant.start.resume)
     records.rounds_done = participant.resume()

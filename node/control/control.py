@@ -28,7 +28,7 @@ from node.control.path_check import PathCheck
 from node.host.addresses import look_up, needs_ipv6
 from node.host.process_info import TorchrunEnv
 from node.host.run_folder import sees_run_folder
-from node.host.turns import Poller, current_turn, device_time
+from node.host.turns import Poller, current_turn, device_time, of_worker
 from node.site.gate import Gate
 from node.transport.remote.connection_follower import ConnectionFollower
 from node.transport.remote.redial import REDIAL_EVENTS, Redial
@@ -44,6 +44,7 @@ from protocol.errors import (
     RunError,
     SiteUnusable,
 )
+from protocol.experiment.workers import worker_size
 from protocol.host.network.addresses import is_remote, tcp_url
 from protocol.host.network.connections import CONNECT_TIMEOUT_MS, monitored, use_key
 from protocol.host.network.invitations import REVOKED
@@ -101,6 +102,8 @@ REPORT_WALL_S = 0.1
 """Reports wait at most about this long, to share a message with later ones."""
 WORKER_REPORT_WALL_S = 1.0
 """The same in a worker, whose devices would else send one report at each turn."""
+DEVICES_PER_REPORT_WALL_S = 50
+"""The rounds of a larger worker take longer, so its reports wait another second for each so many devices."""
 START_GRACE_WALL_S = 5.0
 """How long a device waits for the return of the coordinator before the rounds begin."""
 GONE_WALL_S = 10.0
@@ -128,6 +131,12 @@ class Leave(HearsayError):
 
 class Terminated(Leave):
     """The device must break off the round: its process received a signal to end."""
+
+
+class _LastCheck:
+    """When a device of this process has last found the coordinator connected."""
+
+    at_s = float("-inf")
 
 
 class Control:
@@ -166,6 +175,7 @@ class Control:
         self._reports: list[bytes] = []
         self._reported_s, self._report_wall_s = float("-inf"), REPORT_WALL_S
         self._checked_s = float("-inf")
+        self._last_check = of_worker(_LastCheck) or _LastCheck()
         self._was_away = False
         """Whether the coordinator may have missed messages, or be a new one."""
         self._follower = follower
@@ -427,7 +437,12 @@ class Control:
         self._stopped_grace_s = welcome.experiment.runtime.liveness_wall_s
         self._is_amid_rounds, self._introduction = True, []
         if current_turn():
-            self._report_wall_s = min(WORKER_REPORT_WALL_S, welcome.experiment.runtime.heartbeat_wall_s)
+            runtime = welcome.experiment.runtime
+            by_size_wall_s = worker_size(welcome.experiment) / DEVICES_PER_REPORT_WALL_S
+            self._report_wall_s = max(
+                min(WORKER_REPORT_WALL_S, runtime.heartbeat_wall_s),
+                min(by_size_wall_s, runtime.liveness_wall_s / 4),
+            )
         self._outbox = Outbox(welcome.run_dir if sees_run_folder(welcome) else "", welcome.device)
         self._rejoin = Rejoin(
             run_id=welcome.run_id,
@@ -528,11 +543,16 @@ class Control:
         if self._terminated.is_set():
             raise Terminated("terminated")
         now_s = monotonic()
-        if self._is_amid_rounds and self._absent_since is None and now_s - self._checked_s < CHECK_WALL_S:
+        # A lost coordinator concerns all devices of a worker, so one of them looks for the others.
+        is_checked = (
+            now_s - self._last_check.at_s < CHECK_WALL_S and now_s - self._checked_s < self._report_wall_s
+        )
+        if self._is_amid_rounds and self._absent_since is None and is_checked:
             return
         self._checked_s = now_s
         self._attend_connection()
-        if self.absent and self._absent_since is not None:
+        self._last_check.at_s = float("-inf") if self.absent else now_s
+        if self._absent_since is not None:
             if self._is_revoked:
                 raise SiteUnusable(REVOKED)
             away_s = self._clock() - self._absent_since

@@ -13,6 +13,7 @@ from node.aggregation.aggregator import Outcome
 from node.control.run_files import RunFiles
 from node.control.supervisor import ReportSink
 from node.host.stopwatch import Stopwatch
+from node.host.turns import once
 from node.learning.class_metrics import ClassMetrics
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.model_file import save_model
@@ -87,7 +88,7 @@ class Reporter:
         self._has_own_test = has_own_test
         self._has_left_out_metrics = False
         self.on_report: Callable[[Report], None] | None = None
-        self._read_sample = _reader(model.x, consensus_sample(welcome.experiment, model.x.numel()))
+        self._read_sample = _reader(model.x, once(consensus_sample, welcome.experiment, model.x.numel()))
 
     def prepare(
         self, round_: int, learned: LocalUpdate, outcome: Outcome, faults: tuple[int, ...], *, is_last: bool

@@ -1,5 +1,6 @@
 """Builds the model that an experiment names, built-in or custom, with its initial parameters."""
 
+import pickle
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
@@ -7,6 +8,7 @@ import torch
 from torch import nn
 from torch.nn.parameter import is_lazy
 
+from node.host.turns import of_worker
 from node.learning.global_state.seeded import seeded
 from node.learning.inputs import Inputs, forward
 from node.learning.model.flat_model import FlatModel, flatten, initialise_
@@ -31,6 +33,8 @@ NETWORKS: dict[str, Callable[[Model, tuple[int, ...], int], nn.Module]] = {
     "vector": vector,
     "vit": vit,
 }
+MAX_COPIED_VALUES = 2**20
+"""A worker keeps no copy of a larger network, and checks the free memory for each device."""
 
 
 def build(
@@ -55,18 +59,40 @@ def build(
         )
     if model.kind in ("cnn", "resnet20", "vit") and len(sample_shape) != 3:
         raise BadInput(f"model.kind = {model.kind}: samples of shape {sample_shape} are not images; use mlp")
+    module, x = _build_network(model, sample_shape, num_outputs, seed)
+    if model.local:  # none is frozen: the biases of experts change without a gradient
+        return flatten(module, model, changing=named_tensors(module))
+    return FlatModel(module, x)
+
+
+class _Networks(dict[object, tuple[bytes, torch.Tensor]]):
+    """The small built-in networks of a worker: each pickled without values, and its initial parameters."""
+
+
+def _build_network(
+    model: Model, sample_shape: tuple[int, ...], num_outputs: int, seed: int
+) -> tuple[nn.Module, torch.Tensor]:
+    """Return a built-in network and the vector of its parameters; the devices of a worker get copies."""
+    built = of_worker(_Networks)
+    key = (model.model_dump_json(), sample_shape, num_outputs, seed)
+    if built and key in built:
+        module = pickle.loads(built[key][0])  # noqa: S301  # this process has written it
+        x = built[key][1].clone()
+        _become_views_(module, x.data)
+        return module, x
     with torch.device("meta"):  # shapes only: allocates nothing and leaves the global generator alone
         module = NETWORKS[model.kind](model, sample_shape, num_outputs)
     size = sum(p.numel() for p in module.parameters())
     subject = f"model.kind = {model.kind}: {size:,} parameters"
     require_free_memory(size * torch.float32.itemsize, subject, "use a smaller model")
     x = torch.zeros(size)
+    shapes = pickle.dumps(module) if built is not None and size <= MAX_COPIED_VALUES else None
     # With `data`, autograd does not take the writes of an overlapped exchange to x for changed parameters.
     _become_views_(module, x.data)
     initialise_(module, torch.Generator().manual_seed(sub_seed(seed, Purpose.PARAMETERS)))
-    if model.local:  # none is frozen: the biases of experts change without a gradient
-        return flatten(module, model, changing=named_tensors(module))
-    return FlatModel(module, x)
+    if built is not None and shapes:
+        built[key] = shapes, x.clone()
+    return module, x
 
 
 def _build_custom(

@@ -2,7 +2,16 @@
 
 from typing import Annotated, Literal, TypeAlias
 
-from pydantic import Field, NonNegativeInt, PositiveFloat, PositiveInt, TypeAdapter, ValidationError
+from pydantic import (
+    Field,
+    NonNegativeInt,
+    PositiveFloat,
+    PositiveInt,
+    TypeAdapter,
+    ValidationError,
+    ValidatorFunctionWrapHandler,
+    WrapValidator,
+)
 
 from protocol.data.schema import Schema
 from protocol.data.stored import StoredData
@@ -24,6 +33,21 @@ GpuAssignment: TypeAlias = NonNegativeInt | Literal["seen"] | None
 the CPU."""
 
 
+_last_experiment: dict[str, Experiment] = {}
+"""The experiment of the last Welcome, by the text of its table."""
+
+
+def _validate_once(table: object, validate: ValidatorFunctionWrapHandler) -> Experiment:
+    """Validate an experiment, which takes milliseconds, only for the first of the devices that get it."""
+    if isinstance(table, Experiment):
+        return table
+    text = repr(table)
+    experiment: Experiment = _last_experiment.get(text) or validate(table)
+    _last_experiment.clear()
+    _last_experiment[text] = experiment
+    return experiment
+
+
 class Welcome(Message):
     """Coordinator: accept a device, with its number and the experiment."""
 
@@ -32,7 +56,7 @@ class Welcome(Message):
     correction_epoch: NonNegativeInt
     device: NonNegativeInt
     incarnation: NonNegativeInt
-    experiment: Experiment
+    experiment: Annotated[Experiment, WrapValidator(_validate_once)]
     run_dir: str
     folder_id: str = ""
     """Identity of the run folder: on another host, `run_dir` may be missing or another folder."""
