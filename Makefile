@@ -108,6 +108,7 @@ check: $(VENV)/dev.installed
 
 simulate: $(VENV)/dev.installed
 	$(BIN)/python -m tests.simulation --plans 1000
+	$(BIN)/python -m tests.simulation --plans 100 --sleeping
 
 chaos: $(VENV)/dev.installed
 	$(BIN)/python -m tests.tools.chaos --plans 200

@@ -350,6 +350,7 @@ class Server:
     def _receive(self, peer: bytes, parts: list[bytes], sender: int | None = None) -> None:
         """Handle one ZeroMQ message: a single part, or several reports, each followed by its sample.
 
+        An empty sample repeats the one before.
         sender: the device whose invitation the connection has proven.
         """
         if len(peer) > DEVICE_ID_BYTES:
@@ -357,7 +358,9 @@ class Server:
             self._socket.send_multipart([peer, *answer], zmq.NOBLOCK)
             self._meter.count(peer, received=answer)
             return
-        for part, sample in zip(parts[::2], [*parts[1::2], b""], strict=False):
+        sample = b""
+        for part, own in zip(parts[::2], [*parts[1::2], b""], strict=False):
+            sample = own or sample
             try:
                 member = self._roster.member(peer)
                 max_bytes = self._max_message_bytes if member or sender is not None else MAX_HELLO_BYTES

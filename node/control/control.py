@@ -605,11 +605,16 @@ class Control:
 
     def _build_reports(self) -> None:
         unbuilt, self._unbuilt = self._unbuilt, []
-        for build, sample in unbuilt:
+        previous = b""
+        for build, own in unbuilt:
+            # The rounds of an idle client have equal samples, of which a message contains only the first.
+            is_repeated = own == previous
+            sample = previous if is_repeated else own
+            previous = sample
             report = build()
             self.on_report(report)
             line = pack(self.gate.release_report(report, len(sample) // PARAMETER_BYTES))
-            self._reports += deflate(line) if self._deflates else line, sample
+            self._reports += deflate(line) if self._deflates else line, b"" if is_repeated else sample
             if self._outbox:
                 self._outbox.add_report(report.round, line, sample)
 

@@ -44,6 +44,8 @@ class Turn(greenlet):
         super().__init__(run)
         self.own = own
         self.needs_globals = True
+        self.has_saved = True
+        """Whether `own` has its state, and the process may have that of another device."""
         self.is_called = False
         """Whether another device has ended the current wait."""
         self.away_s = 0.0
@@ -69,10 +71,17 @@ class Turn(greenlet):
         self.scheduler.queue.append(self)
         self._leave()
 
+    def restore_globals(self) -> None:
+        """Give the process this device's state, unless it has it."""
+        if self.has_saved:
+            self.own.restore()
+            self.has_saved = False
+
     def _leave(self) -> None:
         assert self.parent is not None
-        if self.needs_globals:
+        if not self.has_saved:
             self.own.save()
+            self.has_saved = True
         left_s = thread_time()
         self.parent.switch()
         self.away_s += thread_time() - left_s
@@ -99,7 +108,7 @@ class TurnScheduler:
                 for _ in range(len(self.queue)):
                     turn = self.queue.popleft()
                     if turn.needs_globals:
-                        turn.own.restore()
+                        turn.restore_globals()
                     turn.switch()
                     if turn.dead:
                         self._watch(turn, [])
@@ -220,16 +229,15 @@ def pass_turn() -> float:
 
 @contextmanager
 def without_globals() -> Iterator[None]:
-    """In a worker, swap the global state once for all turns in this context; its code must not use it."""
+    """In a worker, swap the global state at most once for all turns in this context; its code must not use it."""
     turn = current_turn()
     assert turn is not None
-    turn.own.save()
     turn.needs_globals = False
     try:
         yield
     finally:
         turn.needs_globals = True
-        turn.own.restore()
+        turn.restore_globals()
 
 
 def device_time() -> float:

@@ -57,6 +57,11 @@ def is_idle(experiment: Experiment, client: int, round_: int) -> bool:
 
 
 class _SparingRole(Role):
+    @cached_property
+    def max_energy_j(self) -> float:
+        """Energy that a budget would reserve for a round [J]; without a policy, it is constant."""
+        return super().max_energy_j
+
     def _record_idle_link(self, device: int, *, is_missing: bool) -> None:
         """Report a link as if it had carried its void frames, so that reports do not depend on workers."""
         self._links.radio.counters(device)

@@ -1,0 +1,64 @@
+"""Faults in runs whose idle clients sleep."""
+
+import pytest
+
+from tests.simulation.coordinated import Local
+from tests.simulation.plan import COORDINATOR, LIVENESS_S, Fault, Plan, merged
+from tests.simulation.runner import draw_sleeping, simulate
+
+SAMPLED = {
+    "devices": 8,
+    "rounds": 12,
+    "data": {"num_features": 50},
+    "aggregation": {"kind": "server", "participation": 0.1},
+    "graph": {"kind": "star"},
+    "resources": {"devices_per_process": 2},
+    "runtime": {"checkpoint_every": 6, "liveness_wall_s": 30},
+}
+
+
+def missing(fleet):
+    reports = (event for event in fleet.events if event.kind == "report")
+    return {(one.device, link.missing) for one in reports for link in one.links.values() if link.missing}
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_drawn_plan_keeps_the_invariants(seed):
+    with simulate(draw_sleeping(seed)):
+        pass
+
+
+def test_idle_rounds_run_together_and_share_the_sleep():
+    with simulate(Plan("local", (), SAMPLED, step_s=0.5)) as fleet:
+        ends_s = [[one.ended_s for one in life.rounds.values()] for life in fleet.truth.lives]
+        assert max(ends[5] - ends[0] for ends in ends_s) > 2
+        assert min(ends[5] - ends[0] for ends in ends_s) < 0.1
+        assert max(event.wall_s for event in fleet.events if event.kind == "report") < 1
+
+
+@pytest.mark.parametrize("step_s", [LIVENESS_S / 5, 3 * LIVENESS_S])
+def test_a_sleep_that_outlasts_the_timeout_loses_nothing(step_s):
+    settings = merged(SAMPLED, {"runtime": {"liveness_wall_s": LIVENESS_S, "checkpoint_every": 100}})
+    with simulate(Plan("local", (), settings, slow_s=dict.fromkeys(range(8), step_s))) as fleet:
+        assert fleet.summary.is_sound
+        assert not missing(fleet)
+
+
+def test_a_client_that_has_returned_is_awaited_in_its_next_turn():
+    settings = merged(SAMPLED, {"rounds": 18, "aggregation": {"participation": 0.25}})
+    with simulate(Plan("local", (Fault("kill", 7, 2),), settings)) as fleet:
+        returned = fleet.truth.lives[8:]
+        served = {one.round: one.links for one in fleet.events if one.kind == "report" and one.device == 0}
+        trained = [(life.device, k) for life in returned for k, one in life.rounds.items() if one.num_steps]
+        late = [(device, k) for device, k in trained if k > min(returned[0].rounds) + 1]
+        assert late
+        assert all(served[round_][device].attempts for device, round_ in late)
+
+
+def test_sleeping_clients_leave_after_the_grace_time():
+    runtime = {"coordinator_grace_s": 6, "checkpoint_every": 100}
+    settings = merged(SAMPLED, {"runtime": runtime})
+    plan = Plan("local", (Fault("kill", COORDINATOR, 1, lasts_s=60),), settings, step_s=2)
+    with Local.run(plan) as fleet:
+        [(killed_s, _)] = fleet.applied
+        assert all(6 <= life.ended_s - killed_s < 6 + 3 + 2 * 2 for life in fleet.truth.lives[:8])
