@@ -81,6 +81,25 @@ def test_refused_frame(head, num_bytes, status):
     assert inbox.waiting_for() == ([2] if status is FrameStatus.TOO_EARLY else [1, 2])
 
 
+@pytest.mark.parametrize(
+    ("payload", "sleeps", "status"),
+    [
+        (np.ones(32).tobytes(), True, FrameStatus.TAKEN),
+        (b"", True, FrameStatus.TAKEN),
+        (np.ones(1).tobytes(), False, FrameStatus.FORMAT),
+        (np.ones(33).tobytes(), True, FrameStatus.FORMAT),
+        (np.array([1, np.inf]).tobytes(), True, FrameStatus.FORMAT),
+        (bytes(7), True, FrameStatus.FORMAT),
+    ],
+    ids=["full", "empty", "awake", "too long", "infinite", "cut"],
+)
+def test_only_a_sleeping_client_takes_the_ends_of_rounds(payload, sleeps, status):
+    inbox = inbox_at(ROUND, expected=replace(EXPECTED, has_round_ends=sleeps))
+    head = GOOD._replace(kind=Kind.ROUND_PASSED, modulation=0, payload_bytes=len(payload))
+    assert inbox.feed(Frame(head, np.frombuffer(payload, np.uint8))) is status
+    assert len(inbox.round_ends) == (status is FrameStatus.TAKEN)
+
+
 def test_all_frame_statuses_occur():
     inbox = inbox_at(ROUND)
     fed = [inbox.feed(frame()), inbox.feed(frame()), inbox.feed(frame(round_=ROUND + 1))]
