@@ -36,10 +36,14 @@ def test_idle_rounds_run_together_and_share_the_sleep():
         assert max(event.wall_s for event in fleet.events if event.kind == "report") < 1
 
 
-@pytest.mark.parametrize("step_s", [LIVENESS_S / 5, 3 * LIVENESS_S])
-def test_a_sleep_that_outlasts_the_timeout_loses_nothing(step_s):
+@pytest.mark.parametrize(
+    "slow_s",
+    [dict.fromkeys(range(8), LIVENESS_S / 5), dict.fromkeys((3, 4, 5), 3 * LIVENESS_S)],
+    ids=["many short rounds", "long rounds after short ones"],
+)
+def test_a_sleep_that_outlasts_the_timeout_loses_nothing(slow_s):
     settings = merged(SAMPLED, {"runtime": {"liveness_wall_s": LIVENESS_S, "checkpoint_every": 100}})
-    with simulate(Plan("local", (), settings, slow_s=dict.fromkeys(range(8), step_s))) as fleet:
+    with simulate(Plan("local", (), settings, step_s=0.02, slow_s=slow_s)) as fleet:
         assert fleet.summary.is_sound
         assert not missing(fleet)
 
