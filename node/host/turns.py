@@ -229,7 +229,7 @@ def pass_turn() -> float:
 
 @contextmanager
 def without_globals() -> Iterator[None]:
-    """In a worker, swap the global state at most once for all turns in this context; its code must not use it."""
+    """In a worker, swap the global state at most once in this context, whose code must not use it."""
     turn = current_turn()
     assert turn is not None
     turn.needs_globals = False

@@ -1,4 +1,4 @@
-"""Sampled clients in workers, which sleep through their idle rounds: whole runs against a process per device."""
+"""Sampled clients that sleep through their idle rounds: runs in workers against a process per device."""
 
 import json
 import os
