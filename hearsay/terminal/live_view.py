@@ -23,6 +23,7 @@ from coordinator.results.summary.table_parts import number_text
 from hearsay.terminal.console import nonblocking_console
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import SERVER
 from protocol.host.output import is_blocked
 from protocol.wire.class_counts import CLASS_METRICS
 from protocol.wire.messages.from_device import Report
@@ -118,6 +119,8 @@ class LiveView:
     def _draw(self) -> None:
         self._drawn_s = monotonic()
         completed = self._state.rounds
+        if self._experiment.aggregation.num_servers and self._experiment.aggregation.participation < 1:
+            completed = max(completed, self._state.devices[SERVER].round)  # idle clients may report late
         self._progress.update(self._task, completed=completed, description=self._phase)
         if self._console.is_terminal:
             self._live.update(Group(self._progress, self._table()), refresh=True)

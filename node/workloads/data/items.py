@@ -130,8 +130,9 @@ class ItemReader(Reader):
         form = self._form(rows)
         padded = "samples differ in length: each batch is padded with 0 to its longest one"
         unseeded = (
-            f"{self._where}: items use their own random generator, so runs are not reproducible, and only "
-            "labels are compared between devices; draw from torch, numpy.random or random"
+            f"{self._where}: an item differs when it is read again, so runs may not be reproducible, and "
+            "only labels are compared between devices; change no state in __getitem__, and draw only from "
+            "the global generators of torch, numpy.random or random"
         )
         notes = (padded,) if form.varies and not self._collate else ()
         warnings = (*[unseeded] * (first != again), *self._merged_samples(rows, form), *merged)

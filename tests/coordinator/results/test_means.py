@@ -13,15 +13,16 @@ from coordinator.results.summary.summary import summarise
 from hearsay.sweeps.analysis.curves import _trace
 from hearsay.terminal.live_view import LiveView
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.resolve import parse
 from tests.support.builders import make_report
 from tests.support.logs import STARTED
 
 THREE = Experiment(devices=3)
 
 
-def shown(events):
+def shown(events, experiment=THREE):
     text = StringIO()
-    with LiveView(Console(file=text), THREE, "run") as view:
+    with LiveView(Console(file=text), experiment, "run") as view:
         for event in events:
             view.show(event)
     return text.getvalue()
@@ -45,6 +46,13 @@ def test_every_mean_weights_the_survivors(num_test, mean):
         assert over_devices(run, name).mean.tolist() == [expected]
         assert _trace(run, "round", name).over_devices[0].tolist() == [expected]
     assert f"accuracy {mean:.3f}" in shown(events)
+
+
+def test_progress_does_not_wait_for_idle_clients():
+    sampled = parse({"devices": 3, "aggregation": {"kind": "server", "participation": 0.3}}, source="test")
+    events = [STARTED, make_report(0, 0, accuracy=0.2), make_report(0, 1, accuracy=0.6)]
+    assert f"round 2 of {sampled.rounds}, accuracy 0.600" in shown(events, sampled)
+    assert "round 2" not in shown(events)
 
 
 def test_notes_stay_plain_text():

@@ -101,7 +101,7 @@ def test_unreadable_sample_is_named(own):
 def test_generator_without_seed_gets_a_warning(own):
     one, again = (load(own(Dataset(Items(9, lambda _: np.random.default_rng().random(3))))) for _ in range(2))
     assert one.fingerprint == again.fingerprint
-    assert "runs are not reproducible" in one.schema.warnings[0]
+    assert "runs may not be reproducible" in one.schema.warnings[0]
 
 
 ROWS = [
