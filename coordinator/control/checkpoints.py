@@ -36,7 +36,11 @@ class CheckpointSchedule:
         self, report: Report, members: Members, *, run_wall_s: float, first_round: int
     ) -> list[OutgoingMessage]:
         """Tell all devices how often to write checkpoints, once that is known or has changed."""
-        every = self.receive(report, run_wall_s=run_wall_s, rounds=report.round + 1 - first_round)
+        rounds = report.round + 1
+        if self.is_automatic and not self.every and run_wall_s >= FIRST_WALL_S:
+            # A sleeping client reports its rounds late, which would make them look long.
+            rounds = max(rounds, *(member.rounds for member in members))
+        every = self.receive(report, run_wall_s=run_wall_s, rounds=rounds - first_round)
         return members.to_active(CheckpointEvery(rounds=every)) if every else []
 
     def receive(self, report: Report, *, run_wall_s: float, rounds: int) -> int:

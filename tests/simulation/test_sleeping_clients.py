@@ -66,3 +66,13 @@ def test_sleeping_clients_leave_after_the_grace_time():
     with Local.run(plan) as fleet:
         [(killed_s, _)] = fleet.applied
         assert all(6 <= life.ended_s - killed_s < 6 + 3 + 2 * 2 for life in fleet.truth.lives[:8])
+
+
+def test_late_reports_do_not_shorten_the_interval_of_checkpoints():
+    changes = {"rounds": 27, "data": {"num_features": 150}, "runtime": {"checkpoint_every": "auto"}}
+    with Local.run(Plan("local", (), merged(SAMPLED, changes), step_s=0.9)) as fleet:
+        reports = [one for one in fleet.events if one.kind == "report" and one.device == 0]
+        saved = [one.round + 1 for one in reports if one.stages_wall_s.checkpoint]
+        # The first ones are written after about 20 s, and at least 10 s apart.
+        assert len(saved) == 1
+        assert 20 <= saved[0] <= 26
