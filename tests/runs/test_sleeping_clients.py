@@ -33,7 +33,7 @@ CHOICES = (
         ["radio.snr_db=20", "aggregation.downlink=ideal"],
         ["radio.kind=ideal", "transport.bucket_bytes=512"],
     ),
-    ([], [], ["codec.kind=rotated"], ["codec.kind=float16"]),
+    ([], [], ["codec.kind=rotated", "codec.packet_bytes=128"], ["codec.kind=float16"]),
     ([], ["training.evaluate=mean"], ["training.evaluate_every=3"]),
     (
         [],
