@@ -505,7 +505,7 @@ def test_frequent_reports_share_a_message(coordinator, joined, monkeypatch):
     joined.send(Done(run_id="run-1", device=3, rounds=3, parameters="here"))
     first, second, (done, _) = coordinator.receive(), coordinator.receive(), coordinator.receive()
     assert first == (REPORT, [b"0123"])  # at once: the first report
-    assert second == (REPORT, [b"0123", pack(REPORT), b"0123"])  # before Done
+    assert second == (REPORT, [b"0123", pack(REPORT), b""])  # before Done; equal samples are sent once
     assert done.kind == "done"
 
 
@@ -514,7 +514,7 @@ def test_urgent_report_takes_the_waiting_ones_along(coordinator, joined, monkeyp
     for is_urgent in (False, False, True):
         joined.report(lambda: REPORT, b"0123", is_urgent=is_urgent)
     assert coordinator.receive() == (REPORT, [b"0123"])
-    assert coordinator.receive() == (REPORT, [b"0123", pack(REPORT), b"0123"])
+    assert coordinator.receive() == (REPORT, [b"0123", pack(REPORT), b""])
 
 
 @pytest.mark.parametrize("absent", [False, True])
