@@ -2,6 +2,9 @@
 
 import pytest
 
+from node.aggregation.server.idle import is_idle
+from node.peers.inbox import SyncInbox
+from protocol.wire.frame import Kind
 from tests.simulation.coordinated import Local
 from tests.simulation.plan import COORDINATOR, LIVENESS_S, Fault, Plan, merged
 from tests.simulation.runner import draw_sleeping, simulate
@@ -57,6 +60,32 @@ def test_a_client_that_has_returned_is_awaited_in_its_next_turn():
         late = [(device, k) for device, k in trained if k > min(returned[0].rounds) + 1]
         assert late
         assert all(served[round_][device].attempts for device, round_ in late)
+
+
+def test_a_client_that_has_returned_is_heard_before_its_next_turn(monkeypatch):
+    """A server awaits such a client only after a frame, so it sends one even in an idle round."""
+    headers = []
+    feed = SyncInbox.feed
+
+    def watched(inbox, frame):
+        headers.append(frame.header)
+        return feed(inbox, frame)
+
+    monkeypatch.setattr(SyncInbox, "feed", watched)
+    with simulate(Plan("local", (Fault("kill", 7, 2),), SAMPLED)) as fleet:
+        uplinks = (one for one in headers if one.sender and one.kind is Kind.PARAMETERS)
+        senders = {one.sender for one in uplinks if is_idle(fleet.experiment, one.sender, one.round)}
+        assert set() < senders <= {6, 7}
+
+
+def test_sleepers_wait_for_a_slow_device_that_is_rounds_ahead():
+    """Device 8 is alone in its worker, so its heartbeats name only its own round."""
+    runtime = {"liveness_wall_s": LIVENESS_S, "checkpoint_every": 100}
+    settings = merged(SAMPLED, {"devices": 9, "rounds": 15, "runtime": runtime})
+    with simulate(Plan("local", (), settings, step_s=0.02, slow_s={8: 3 * LIVENESS_S})) as fleet:
+        [slow] = (life for life in fleet.truth.lives if life.device == 8)
+        assert any(one.num_steps for round_, one in slow.rounds.items() if round_ > 1)
+        assert not missing(fleet)
 
 
 def test_sleeping_clients_leave_after_the_grace_time():
