@@ -62,7 +62,7 @@ class Recorder:
         self._is_current = True
         self._next_write_s = 0.0
         self.first_record = self._write(self.planned)
-        """The record before any run."""
+        """The content of `sweep.json` before any point has run."""
 
     def add(self, number: int, result: Result) -> None:
         """Store the result of the point with this index in the grid, for the next `sweep.json`."""

@@ -64,7 +64,7 @@ class Stopwatch:
         self._lap += wall_s
 
     def add(self, stage: Stage, wall_s: float) -> None:
-        """Add time that is in no lap to a stage."""
+        """Add seconds to a stage of the round, without changing the time measured since the last lap."""
         self._spent[stage] += wall_s
 
     def skip(self) -> None:

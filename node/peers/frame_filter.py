@@ -118,7 +118,7 @@ class FrameSpec:
     """Parts 0 to num_gossip_steps - 1 are gossip steps; later parts belong to the schedule."""
     max_attempts: int = 1
     has_round_ends: bool = False
-    """Whether the receiver is a client that sleeps through its idle rounds."""
+    """Whether ROUND_PASSED frames may carry the end times of rounds, as those to a sleeping client do."""
 
     @classmethod
     def of(cls, welcome: Welcome, gossip_format: PartFormat) -> "FrameSpec":

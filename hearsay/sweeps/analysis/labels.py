@@ -12,7 +12,7 @@ from protocol.experiment.files.explain import title_of
 from protocol.experiment.files.variants import KEY as VARIANT
 
 Renames: TypeAlias = Sequence[str] | Mapping[str, str]
-"""Texts OLD=NEW, or new labels by old one."""
+"""New labels for curves: `OLD=NEW` texts from `--label`, or a mapping from old to new label."""
 
 
 def label_groups(groups: Sequence[Group], renames: Renames) -> tuple[str, list[str], list[str]]:

@@ -20,7 +20,7 @@ from protocol.errors import BadInput, nearest
 from protocol.radio.analog_values import ERRORS
 
 SPREADS = {"std": "std", "seed": "half_width"}
-"""The column of each band."""
+"""For each value of `--band`, the column of the table that holds this spread."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class Means:
 def read_means(
     folders: Sequence[Path], *, x: str, y: str, band: str, labels: Renames, target: str | None
 ) -> Means:
-    """Read the table of runs and sweeps, with the arguments of `read_curves`; raises BadInput."""
+    """Average the final results of runs over seeds; arguments as in `read_curves`. Raises BadInput."""
     if band not in SPREADS:
         raise BadInput(f"--band {band}: {nearest(band, SPREADS)}")
     if x in X_COLUMNS:

@@ -32,7 +32,7 @@ def as_text(means: Means) -> str:
 
 
 def as_latex(means: Means) -> str:
-    """Return a floating table with its caption and notes; a wide one spans both columns of a page."""
+    """Return a LaTeX `table` with caption and notes, or a `table*` if it is too wide for one text column."""
     table = lay_out(means)
     head, *body = table.rows
     width = sum(max(map(len, column)) + GAP for column in zip(*table.rows, strict=True))

@@ -16,7 +16,7 @@ MAX_POINTS = 10_000
 SEED = "seed"
 """The axis of repetitions, over which results are averaged."""
 Texts: TypeAlias = dict[str, str]
-"""One value of each axis, by its key as it was typed."""
+"""The values of a sweep's axes at one point, by setting; both are text, as the user has typed them."""
 
 
 @dataclass(frozen=True)

@@ -28,9 +28,9 @@ from protocol.wire.class_counts import MAX_CLASSES_EACH_ROUND
 from protocol.wire.messages.from_device import Report
 
 FIRST_FORMAT = 8
-"""Runs of earlier formats may have other bits than new ones."""
+"""The oldest format of run folders that a sweep continues; older releases may compute other parameters."""
 MAX_LISTED = 3
-"""Points that a line names."""
+"""The most points that a message about restarted points lists by name."""
 _RESULTS = ("*.safetensors", "*-verdict.json", "report.*")
 
 

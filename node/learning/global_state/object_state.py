@@ -1,4 +1,4 @@
-"""A hash of the state of any object, which shows whether it has changed within one process."""
+"""Hashes the contents of a Python object, such as a data set, so that two hashes reveal a change."""
 
 from collections import Counter, deque
 from collections.abc import Iterable

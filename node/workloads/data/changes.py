@@ -41,7 +41,7 @@ class _Watch:
     """Hashes a data set before the first device of a worker begins, and after the last one has ended."""
 
     def __init__(self, found: Found, unshared: Iterable[int]) -> None:
-        """unshared: the ids of the objects whose attributes each device has for itself."""
+        """unshared: the `id()` of objects that the hash skips, since each device has its own attributes."""
         self._found = found
         self._unshared = list(unshared)
         self._before = state_hash(_state(found), self._unshared)

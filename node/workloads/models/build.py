@@ -76,7 +76,8 @@ def _build_network(
     built = of_worker(_Networks)
     key = (model.model_dump_json(), sample_shape, num_outputs, seed)
     if built and key in built:
-        module = pickle.loads(built[key][0])  # noqa: S301  # this process has written it
+        # Unpickling copies the layers without running their constructors again.
+        module = pickle.loads(built[key][0])  # noqa: S301  # these bytes never leave this process
         x = built[key][1].clone()
         _become_views_(module, x.data)
         return module, x

@@ -38,7 +38,7 @@ class Star(NamedTuple):
     uplinks: Mapping[int, Turn]
     downlinks: Mapping[int, Turn]
     idle: frozenset[int] = frozenset()
-    """Clients that sleep, and whose links carry not even a void frame."""
+    """Clients that sleep through this round: they have no uplink or downlink, and exchange no frames."""
 
 
 class Signalling(NamedTuple):
