@@ -10,6 +10,7 @@ from coordinator.schedule.pricing.grid import SlotGrid
 from protocol.arrays import Bools
 from protocol.components.loader import short
 from protocol.experiment.participation import SERVER
+from protocol.experiment.sized import method_of
 from protocol.link.access.round_slots import CHOSEN_KINDS
 from protocol.link.quality import interference_matters, worst_case_warning
 from protocol.topology.places import mean_snrs_vary
@@ -44,6 +45,14 @@ def _unknown_senders(grid: SlotGrid) -> Iterator[str]:
     aggregation = experiment.aggregation
     if radio.has_custom_channel:
         is_polled = aggregation.kind == "server" and experiment.has_decisions
+        method = method_of(experiment)
+        unknown = ["rest"] * (experiment.budget.recharges and aggregation.kind == "gossip")
+        unknown += ["send no message"] * bool(method and method.optional)
+        if unknown:
+            yield (
+                f"radio.channel = {short(radio.channel)}: devices that {' or '.join(unknown)} count as "
+                "senders, so any interference that it calculates is too high"
+            )
         skips = aggregation.server_skips_stragglers or experiment.has_server_deadline
         if (experiment.budget.limited or skips) and not is_polled:
             who = "are still busy after a deadline" if skips else "have spent their budget"

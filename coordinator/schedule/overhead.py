@@ -13,6 +13,7 @@ from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.server.replay import price_server
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
+from protocol.experiment.sized import has_irregular_messages
 from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.access.server_turns import uplink_layout
@@ -116,8 +117,9 @@ def _causes_of_unused_slots(experiment: Experiment) -> dict[str, str]:
     has_server = experiment.aggregation.kind == "server"
     has_downlink = has_server and not experiment.aggregation.has_ideal_downlink
     may_be_short = radio.kind == "digital" or (has_downlink and radio.has_capacity_rate)
+    has_slots = has_fixed_slots(experiment, is_irregular=has_irregular_messages(experiment))
     # A duty cycle is silent on purpose.
-    if not (may_be_short and has_fixed_slots(experiment)) or radio.duty_cycle < 1:
+    if not (may_be_short and has_slots) or radio.duty_cycle < 1:
         return {}
     causes = {}
     if radio.has_capacity_rate:

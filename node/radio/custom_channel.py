@@ -41,7 +41,7 @@ class CustomChannel:
 
     def state_dict(self) -> dict[str, Any]:
         """Return what the channel keeps between rounds."""
-        return self._before_call or self._state()
+        return self._before_call or self.snapshot()
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint."""
@@ -52,7 +52,7 @@ class CustomChannel:
     def __call__(self, state: ChannelState) -> Floats:
         """Return the `quality_table` of a round; raises BadInput."""
         if self._experiment.has_script:
-            self._before_call = self._state()
+            self._before_call = self.snapshot()
         self._num_calls += 1
         self.next_round = state.round + 1
         is_watched = self._num_calls in self._watched_calls
@@ -77,5 +77,6 @@ class CustomChannel:
         except Exception as error:  # noqa: BLE001  # of the user's code
             raise BadInput(f"{where}: {locate_error(error)}") from None
 
-    def _state(self) -> dict[str, Any]:
+    def snapshot(self) -> dict[str, Any]:
+        """Return the present state, to which `load_state_dict` returns in order to repeat a round."""
         return {"memory": deepcopy(self.memory), "next_round": self.next_round}

@@ -4,6 +4,7 @@ It does not wait and does not track frames in flight; the calling code does. Wit
 frames take no time and have no errors.
 """
 
+import sys
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import NamedTuple
@@ -28,6 +29,9 @@ from protocol.wire.codecs.codec import Layout, side_bytes
 from protocol.wire.codecs.rounded import on_air
 from protocol.wire.frame import MODULATION_OF, UNADAPTED, Adaptation, Header, Kind
 from protocol.wire.sent_sizes import SentSizes
+
+_FREE_S = sys.float_info.min
+"""The airtime of the packets on a free link. In a header, 0 means the airtime of the modulation."""
 
 
 @dataclass(frozen=True)
@@ -256,6 +260,7 @@ class Phy:
         packets_s = float(np.sum(access.each_airtime_s(frame_format.layout, "shannon") * shares))
         # Rounding must not make the frame longer than its turn.
         packets_s = min(packets_s, access.payload_airtime_s(frame_format.layout, "shannon"))
+        packets_s = max(packets_s, _FREE_S)
         return Adaptation(packets_s + access.side_airtime_s(frame_format.side_bits), tuning)
 
     def _snrs(self, transmission: Transmission, modulation: Modulation, tuning: Tuning) -> list[Floats]:

@@ -18,9 +18,10 @@ from protocol.link.access.round_slots import Decided
 from protocol.link.access.server_turns import uplink_layout
 from protocol.policy.channels import Channels
 from protocol.policy.decider import Decider
-from protocol.policy.decision import TOLERANCE, Decisions
+from protocol.policy.decision import TOLERANCE, Decision, Decisions, complete
 from protocol.policy.frames import Frames
 from protocol.policy.limits import Limits
+from protocol.policy.reserves import ReserveWatch, worst_cases
 from protocol.policy.round_energy import RoundEnergy
 from protocol.policy.state import Private, RoundState
 from protocol.radio.hardware import fleet
@@ -48,12 +49,15 @@ class DevicePolicy:
         """None unless batteries recharge."""
         if experiment.budget.recharges:
             self.energy = RoundEnergy(experiment, self.limits, self._channels, layout)
+        self._reserves = ReserveWatch(experiment.devices)
         self.warn_once = cache(warn)
         """Reports a warning, unless this device has done so before."""
         self.trained = Private()
         """Loss and update norm of this device's latest local steps."""
         self.decided: Decisions | None = None
         """The decision of this round, if this device knows that of all devices."""
+        self.public: Decisions | None = None
+        """In gossip: the same before batteries make devices rest, which the others do not know."""
         self.received: dict[str, float] = {}
         """On a client: the values that the policy has added for it in this round."""
 
@@ -67,8 +71,10 @@ class DevicePolicy:
         if self.energy is None:
             return decided
         devices = np.arange(self._experiment.devices)
-        levels_j = np.array([private.get(device, Private()).battery_j for device in devices.tolist()])
-        is_low = _lacks(levels_j, self.energy.with_server(round_, decided))
+        levels_j = self._of_each(private, "battery_j")
+        needed_j = self.energy.with_server(round_, decided)
+        is_low = _lacks(levels_j, needed_j)
+        self._watch_reserves(private, np.where(decided.trains | (devices == SERVER), needed_j, np.nan))
         decided = decided.resting(is_low & (devices != SERVER))
         if not (is_low[SERVER] and _lacks(levels_j, self.energy.with_server(round_, decided))[SERVER]):
             return decided
@@ -78,6 +84,45 @@ class DevicePolicy:
                 "power, begin a list in budget.joules with inf"
             )
         return decided.resting(np.ones_like(is_low))
+
+    def within_battery(
+        self, round_: int, own: Private, links: Bools, decided: Decisions, choice: Choice, round_s: float
+    ) -> Choice:
+        """Return the choice of a device without a server, or rest if its battery cannot pay for the round.
+
+        The other arguments are those of `RoundEnergy.in_gossip`.
+        """
+        assert self.energy is not None
+        is_common = not self.decider.is_private
+        needed_j = self.energy.in_gossip(
+            round_, self._device, links, decided, is_common=is_common, round_s=round_s
+        )
+        takes_part = choice.trains or choice.sends
+        self._watch_reserves({self._device: own}, np.array(needed_j if takes_part else np.nan))
+        return choice.resting() if _lacks(own.battery_j, needed_j) else choice
+
+    def alone(self, round_: int, own: Private) -> tuple[Choice, float]:
+        """Return the choice of an isolated device, and the length of its round, which is that of gossip."""
+        decided = complete(Decision(sends=False), self.limits, has_server=False)
+        no_links = np.zeros((self._experiment.devices,) * 2, dtype=np.bool_)
+        round_s = max(training_s(self._experiment))
+        return self.within_battery(round_, own, no_links, decided, decided.of(self._device), round_s), round_s
+
+    def _of_each(self, private: Mapping[int, Private], name: str) -> Floats:
+        return np.array([getattr(private.get(d, Private()), name) for d in range(self._experiment.devices)])
+
+    def _watch_reserves(self, private: Mapping[int, Private], needed_j: Floats) -> None:
+        """Warn once a device has rested only because its battery reserves a cost that it cannot know."""
+        if not (cases := worst_cases(self._experiment, is_private=self.decider.is_private)):
+            return
+        levels_j = self._of_each(private, "battery_j")
+        spent_j = self._of_each(private, "energy_spent_j")
+        if self._reserves.observe(levels_j, needed_j, spent_j, _lacks(levels_j, needed_j)):
+            self.warn_once(
+                "budget.harvest_joules: devices rested although their batteries held more than their rounds "
+                f"have cost, because a battery reserves the worst case: {'; '.join(cases)}. Avoid that case, "
+                "or add the reserve to budget.joules and capacity_joules"
+            )
 
     def values_of(self, device: int) -> dict[str, float]:
         """Return the values that the policy has added for a device in this round."""
@@ -174,29 +219,22 @@ class GossipPolicy:
             self._call(decider.next_round, own)
         links, found = self._call(round_, own)
         self._policy.decided = None if self._policy.is_private else found
+        self._policy.public = None if decider.is_private else found
         if not (self._repeated and self._repeated[0] is found and self._repeated[1].links is links):
             self._repeated = found, self._for_device(round_, links, found)
         return self._repeated[1]
 
-    def within_battery(self, round_: int, level_j: float, round_s: float) -> Choice:
+    def within_battery(self, round_: int, own: Private, round_s: float) -> Choice:
         """Return the latest choice, or rest if the battery cannot pay for it in a round of round_s."""
-        policy = self._policy
         assert self._repeated is not None
-        assert policy.energy is not None
-        found, (links, choice, _) = self._repeated
-        matrix = policy.state(round_, {}, links).links
-        is_common = not policy.decider.is_private
-        needed_j = policy.energy.in_gossip(
-            round_, self._device, matrix, found, is_common=is_common, round_s=round_s
-        )
-        if _lacks(level_j, needed_j):
-            return choice._replace(trains=False, sends=False, local_steps=0)
-        return choice
+        found, decision = self._repeated
+        links = self._policy.state(round_, {}, decision.links).links
+        return self._policy.within_battery(round_, own, links, found, decision.choice, round_s)
 
     def _for_device(self, round_: int, links: Links, found: Decisions) -> GossipDecision:
         decider, choice = self._policy.decider, found.of(self._device)
         if not links.awake[self._device]:
-            choice = choice._replace(trains=False, sends=False, local_steps=0)
+            choice = choice.resting()
         elif decider.is_private and not choice.sends and self._experiment.radio.contends:
             raise BadInput(
                 f"policy.kind = {short(self._experiment.policy.kind)}: round {round_}: device "

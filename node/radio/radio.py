@@ -295,12 +295,15 @@ class RadioState:
         self._planned = round_, links, decided
         found = self._rounds.of(round_, links, self.air_s, decided)
         access, slots, self._round_end_air_s, self.medium, self.announcing_s = found
-        if self.battery and self._gossip_policy:
-            round_s = self._round_end_air_s - self.air_s
-            self.choice = self._gossip_policy.within_battery(round_, self.battery.level_j, round_s)
         links = decided.links if decided else links
         if self.channel:
             self.channel.begin_changing(round_, links, slots)
+        if self.channel and self.channel.custom:  # it needs the slots, and then sets the length of frames
+            self._rounds.best_sinr_db = self.channel.best_sinr_db
+            self.postpone_slots()
+        if self.battery and self._gossip_policy:
+            round_s = self._round_end_air_s - self.air_s
+            self.choice = self._gossip_policy.within_battery(round_, self.private, round_s)
         if links is self._entered:
             self.grid = replace(self.grid, access=access)
             return self.row
@@ -315,6 +318,12 @@ class RadioState:
             turns_there,
         )
         return self.row
+
+    def enter_round_alone(self, round_: int) -> None:
+        """Let the battery of an isolated device decide whether it trains in a round."""
+        assert self.policy is not None
+        self.choice, round_s = self.policy.alone(round_, self.private)
+        self._round_end_air_s = self.air_s + round_s
 
     def postpone_slots(self) -> None:
         """Let the round of a changing graph that was entered begin at the present simulated time."""
@@ -335,7 +344,7 @@ class RadioState:
         return self.row
 
     def end_round(self) -> None:
-        """Wait for the common end of a round of a changing graph."""
+        """Wait for the common end of a round of a changing graph, or of isolated devices with batteries."""
         self.advance_clock(max(self.air_s, min(self._round_end_air_s, self.until_air_s)))
 
     def begin_round(self) -> None:

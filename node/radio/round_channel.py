@@ -4,7 +4,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
-from math import log10
+from math import log10, nan
 
 import numpy as np
 
@@ -50,6 +50,8 @@ class RoundChannel:
         self.custom = CustomChannel(experiment) if experiment.radio.has_custom_channel else None
         self.qualities: dict[tuple[int, int], Quality] = {}
         """By sender and receiver. A link that is missing has the planned quality."""
+        self.best_sinr_db = nan
+        """The highest SINR that a custom channel has returned in this round; NaN if it has returned none."""
 
     @staticmethod
     def is_needed(experiment: Experiment, start: Start) -> bool:
@@ -77,15 +79,19 @@ class RoundChannel:
         """Begin a round in which some clients send to the server, and some receive from it."""
         ways = [(client, SERVER) for client in senders if client != SERVER]
         if not self._experiment.aggregation.has_ideal_downlink:
-            ways += [(SERVER, client) for client in receivers]
+            ways += [(SERVER, client) for client in receivers if client != SERVER]
         self._call_custom(round_, self._matrix(ways), range(self._experiment.devices))
 
     def begin_changing(self, round_: int, links: Links, slots: Sequence[int]) -> None:
         """Begin a round of gossip with the links that remain after the decisions that all devices know."""
-        if self._policy and self._policy.decided is None:
+        policy = self._policy
+        if policy and (policy.public if self.custom else policy.decided) is None:
             self._do_without_decisions(round_)
         elif self.custom:
-            self._call_custom(round_, self._matrix(zip(links.senders, links.receivers, strict=True)), slots)
+            used = self._matrix(zip(links.senders, links.receivers, strict=True))
+            if policy and policy.public:  # with batteries, the slots keep the links of silent devices
+                used &= policy.public.sends & policy.public.sends[:, None]
+            self._call_custom(round_, used, slots)
         else:
             powers, bands = self._powers_and_bands(np.isin(range(self._experiment.devices), links.senders))
             self.qualities = {
@@ -115,7 +121,7 @@ class RoundChannel:
 
     def _powers_and_bands(self, sends: Bools) -> tuple[Floats, Floats]:
         """Return the power and the bandwidth of each device, relative to the configured ones."""
-        if not (self._policy and (decided := self._policy.decided)):
+        if not (self._policy and (decided := self._policy.decided or self._policy.public)):
             return sends.astype(np.float64), np.ones(len(sends))
         powers = sends * 10 ** ((decided.tx_power_dbm - self._max_power_dbm) / 10)
         return powers, decided.band_share / self._policy.limits.min_band_share
@@ -139,6 +145,10 @@ class RoundChannel:
         )
         table = self.custom(state)
         self.qualities = {way: Quality(0.0, *table[way].tolist()) for way in self._interferers}
+        sinrs_db = table[..., 0]
+        self.best_sinr_db = float(np.fmax.reduce(sinrs_db, axis=None))
+        if self._policy and self._policy.energy:
+            self._policy.energy.sinrs_db = sinrs_db
 
     def _gains(self, round_: int) -> Floats:
         """Return `ChannelState.gains`. Given SNRs stand for the gains that would lead to them."""

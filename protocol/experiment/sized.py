@@ -67,6 +67,12 @@ def has_variable_messages(experiment: Experiment) -> bool:
     return declared is not None and declared.variable
 
 
+def has_irregular_messages(experiment: Experiment) -> bool:
+    """Say whether a custom method has declared that a message may be short, or absent."""
+    declared = method_of(experiment)
+    return declared is not None and (declared.variable or declared.optional)
+
+
 def reserve_note(experiment: Experiment) -> str:
     """Return the words that follow the cost of an exchange in a message, if it may really be lower."""
     return " at the declared maximum length of a message" if has_variable_messages(experiment) else ""

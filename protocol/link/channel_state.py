@@ -17,7 +17,7 @@ from protocol.random_streams import Purpose, stream
 
 _LIMITS = {"sinr_db": (-inf, inf), "ber": (0.0, 0.5), "packet_loss": (0.0, 1.0)}
 _MAX_SINR_DB = 300.0
-"""Infinite SINRs are cut to this magnitude, so that rates stay finite."""
+"""SINRs are cut to this magnitude, unless they make a link free."""
 
 
 class InvalidQuality(ValueError):
@@ -101,7 +101,8 @@ class LinkQuality:
     """
 
     sinr_db: npt.ArrayLike | None = None
-    """The SINR (Es/N0) in dB. It sets an adaptive rate, and the errors unless a field below gives them."""
+    """The SINR (Es/N0) in dB. It sets an adaptive rate, and the errors unless a field below gives them.
+    At the Shannon rate of `radio.profile = "paper"`, `inf` makes a link free: it takes no time or energy."""
     ber: npt.ArrayLike | None = None
     """The probability that a bit flips, at most 0.5."""
     packet_loss: npt.ArrayLike | None = None
@@ -128,7 +129,8 @@ def quality_table(returned: object, state: ChannelState) -> Floats:
     if not has_loss and radio.loss_unit == "message" and state.links.any():
         raise InvalidQuality("returns no packet_loss, which radio.loss_unit = message needs")
     table = np.stack([_matrix(name, getattr(returned, name), state) for name in _LIMITS], axis=-1)
-    return table.clip(-_MAX_SINR_DB, _MAX_SINR_DB)
+    is_free = np.isposinf(table) & radio.has_capacity_rate
+    return np.where(is_free, inf, table.clip(-_MAX_SINR_DB, _MAX_SINR_DB))
 
 
 def _matrix(name: str, given: npt.ArrayLike | None, state: ChannelState) -> Floats:

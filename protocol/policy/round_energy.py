@@ -43,6 +43,8 @@ class RoundEnergy:
         self._downlink = Frames(replace(self._access, radio=digital), model, channels.frames.tables)
         num_frames = experiment.aggregation.gossip_steps * experiment.correction_spec.num_vectors
         self._num_transmissions = num_frames * experiment.radio.attempts
+        self.sinrs_db: Floats | None = None
+        """What a custom channel has returned for this round, by sender and receiver; NaN: built-in."""
 
     def in_gossip(
         self, round_: int, device: int, links: Bools, decided: Decisions, *, is_common: bool, round_s: float
@@ -151,10 +153,12 @@ class RoundEnergy:
         senders, _ = np.nonzero(links)
         bands = decided.band_share[senders] / limits.min_band_share
         snrs = np.full(len(senders), _UNKNOWN_SNR)
-        if radio.rate == "adaptive" and not (radio.coherence_packets or radio.has_custom_channel):
+        if radio.rate == "adaptive" and not radio.coherence_packets:
             powers_db = (decided.tx_power_dbm - limits.max_tx_power_dbm)[senders]
             means = 10 ** ((self._channels.mean_snr_db(round_, links)[links] + powers_db) / 10) / bands
             snrs += is_known[senders] * means * self._channels.fading_gain(round_, links)[links]
+            if self.sinrs_db is not None:
+                snrs = np.where(np.isnan(self.sinrs_db[links]), snrs, 10 ** (self.sinrs_db[links] / 10))
         bits = np.where(decided.bits < limits.max_bits, decided.bits, FULL_BITS)[senders]
         bitmap_bits = frames.layout.num_packets * (radio.attempts > 1)
         bitmap_s = access.side_airtime_s(bitmap_bits) - access.side_airtime_s(0)

@@ -29,6 +29,10 @@ class Choice(NamedTuple):
     cpu_hz: float | None = None
     """Processor frequency of the local steps; None in logs before format 5."""
 
+    def resting(self) -> "Choice":
+        """Return the choice if the device neither trains nor sends."""
+        return self._replace(trains=False, sends=False, local_steps=0)
+
 
 def pack_values(values: Mapping[str, float]) -> bytes:
     """Return the values of a policy for one device, in `VALUES_BYTES` bytes."""

@@ -32,7 +32,7 @@ def frame_size_warnings(run: History, experiment: Experiment) -> Iterator[str]:
     air_s = max(device.air_s for device in run.devices)
     exchanges_s = air_s - max(device.compute_air_s for device in run.devices)
     matters = unfilled > MAX_UNFILLED_SHARE and unfilled * exchanges_s > MIN_SHARE_OF_ROUND * air_s
-    if matters and has_fixed_slots(experiment):
+    if matters and has_fixed_slots(experiment, is_irregular=True):
         cause = f"fit the longest message that {short(experiment.aggregation.method)} declares"
         remedy = "declare a smaller shape" + ', or use radio.profile = "paper"' * experiment.links_change
         yield unused_slots_warning(experiment, {cause: remedy}, unfilled)

@@ -13,6 +13,7 @@ from protocol.components.loader import short
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
+from protocol.policy.reserves import worst_cases
 
 _CAUSES: dict[Cause, str] = {
     "network": "the real network delivered no frames on {links}; " + REMEDY,
@@ -148,17 +149,15 @@ def _why_untrained(run: History, experiment: Experiment, device: int, lost: Coll
     if device in lost:
         return "lost before the first exchange"
     if experiment.budget.recharges:
-        radio = experiment.radio
-        has_lowest_rate = radio.has_capacity_rate and (
-            radio.has_custom_channel or radio.coherence_packets > 0
-        )
+        has_lowest_rate = experiment.radio.has_capacity_rate and experiment.radio.coherence_packets > 0
         rate = ", or raise radio.spectral_efficiency, the rate of that worst case" * has_lowest_rate
         idling = ", or lower device.idle_power_w" * (experiment.device.idle_power_w > 0)
         by_policy = ", or the policy never chose them" * (experiment.policy.kind != "none")
+        cases = f" ({'; '.join(worst_cases(experiment))})" * bool(worst_cases(experiment))
         shorter = ", or let the method declare shorter messages" * is_custom(experiment.aggregation.method)
         return (
-            f"the batteries never held the worst-case energy of a round{by_policy}; raise budget.joules, "
-            f"harvest_joules or capacity_joules{rate}{idling}{shorter}"
+            f"the batteries never held the worst-case energy of a round{cases}{by_policy}; raise "
+            f"budget.joules, harvest_joules or capacity_joules{rate}{idling}{shorter}"
         )
     if totals.choices and not (totals.choices.sends and totals.choices.local_steps):
         hint = "; a common cause is that state.loss is NaN at first, or state.energy_left_j infinite"

@@ -38,7 +38,7 @@ from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import training_s
 from protocol.link.access.star import Signalling, Star, Turn
 from protocol.link.quality import Quality
-from protocol.policy.decision import TOLERANCE
+from protocol.policy.decision import TOLERANCE, Decisions
 from protocol.policy.state import Private
 from protocol.radio.hardware import hardware
 from protocol.wire.choice import VALUES_BYTES, Choice, pack_values, unpack_values
@@ -212,14 +212,12 @@ class SchedulingServer(ScheduledRole):
         absent = sorted(self._peers.neighbours.keys() - states.keys())
         private[SERVER] = radio.private
         wanted = policy.decider.decide(policy.state(round_, private, absent=absent))
-        decided = policy.within_batteries(round_, wanted, private)
+        decided = self._begin_affordable(round_, wanted, private)
         policy.decided = decided
         self._training = tuple(device for device in states if decided.trains[device])
         self._sending = tuple(np.flatnonzero(decided.sends).tolist())
         self._signalling = Signalling.of(radio.grid.access, len(self._training))
         self._has_reports = policy.is_private
-        if radio.channel:
-            radio.channel.begin_star(round_, self._sending, self._training)
         receivers: dict[tuple[Choice, bytes], list[int]] = {}
         for device in self._training:
             radio.counters(device)
@@ -240,6 +238,25 @@ class SchedulingServer(ScheduledRole):
         radio.choice = policy.limits.default(SERVER)._replace(
             trains=own.trains, sends=own.sends, local_steps=own.local_steps, cpu_hz=own.cpu_hz
         )
+
+    def _begin_affordable(self, round_: int, decided: Decisions, private: Mapping[int, Private]) -> Decisions:
+        """Return a decision without the devices that cannot pay for it, and begin the round of the channel.
+
+        Devices that rest change a custom channel, so its round is repeated until no further one does.
+        """
+        policy = self._policy
+        channel = self._radio.channel
+        if not (channel and channel.custom):
+            return policy.within_batteries(round_, decided, private)
+        before = channel.custom.snapshot()
+        while True:
+            policy.decided = decided
+            channel.begin_star(round_, np.flatnonzero(decided.sends), np.flatnonzero(decided.trains))
+            affordable = policy.within_batteries(round_, decided, private)
+            if np.array_equal(affordable.trains, decided.trains):
+                return affordable
+            channel.custom.load_state_dict(before)
+            decided = affordable
 
     def _private(
         self, device: int, loss: float, update_norm: float, spent_j: float, battery_j: float = inf
@@ -323,8 +340,7 @@ class ScheduledClient(ScheduledRole):
 
     def _opening(self, round_: int) -> Program:
         radio = self._radio
-        silent = self._policy.limits.default(self._peers.device)
-        radio.choice = silent._replace(trains=False, sends=False, local_steps=0)
+        radio.choice = self._policy.limits.default(self._peers.device).resting()
         self._send_numbers((SERVER,), Kind.STATE, self._state)
         yield from self._await((SERVER,), Kind.SCHEDULE, SCHEDULE)
         schedule = self._peers.inbox.get(SERVER, Kind.SCHEDULE, part=SCHEDULE)

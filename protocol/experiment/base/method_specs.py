@@ -139,7 +139,6 @@ class DeclaredMethod(BaseModel, frozen=True, extra="forbid"):
         breaks = {
             T.MEMORIES: is_irregular,
             T.ALL_SEND: self.optional,
-            T.KNOWN_SENDERS: self.optional,
             T.FIXED_LENGTH: self.variable,
         }
         return MethodSpec(

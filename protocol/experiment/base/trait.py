@@ -51,10 +51,6 @@ class Trait(Enum):
     ATTACKABLE = "plain mixing or a custom method", Reason.NOT_IMPLEMENTED
     FREE_FREQUENCY = "a processor frequency that no other rule sets", Reason.MATHEMATICS
     ALL_SEND = "a frame from every device in every round", Reason.NOT_IMPLEMENTED
-    KNOWN_SENDERS = (
-        "senders that all devices know, without batteries or optional=True",
-        Reason.NOT_IMPLEMENTED,
-    )
     OWN_INTERFERENCE = "to be the only model of interference", Reason.DEFINITION
     FIXED_LENGTH = "messages of one length, without variable=True", Reason.NOT_IMPLEMENTED
     OWN_MESSAGES = "devices that send their own parameters", Reason.NOT_IMPLEMENTED

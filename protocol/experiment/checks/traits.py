@@ -22,12 +22,12 @@ from protocol.experiment.sections.graph import DIRECTED_KINDS
 from protocol.experiment.unchecked import UncheckedExperiment
 
 
-def _policy_rows(when: str) -> tuple[Part, Part]:
-    """Return the rows of a policy, under the key that turns it on."""
+def _policy_rows(when: str, *needs: Trait) -> tuple[Part, Part]:
+    """Return the rows of a policy, under the key that turns it on, with any further needs."""
     return (
         Part(
             when,
-            needs=(T.EXCHANGES, T.ONE_HOP, T.SAME_ROUND),
+            needs=(*needs, T.ONE_HOP, T.SAME_ROUND),
             breaks=(T.FIXED_LINKS, T.ALL_AWAKE, T.STEADY_SGD, T.NO_POLICY),
             because=_RATE_CHANGES,
         ),
@@ -287,8 +287,8 @@ PARTS: tuple[Part, ...] = (
         "radio.interference = add", "avoid or none", needs=(T.FIXED_POSITIONS,), breaks=(T.OWN_INTERFERENCE,)
     ),
     # Policies
-    *_policy_rows("policy.kind"),
-    *_policy_rows("policy.power and policy.kind = none"),
+    *_policy_rows("policy.kind", T.EXCHANGES),
+    *_policy_rows("policy.power and policy.kind = none", T.EXCHANGES),
     Part(
         "policy.kind = best_channel|proportional_fair", "random", needs=(T.SNRS,), only=_has_given_error_rate
     ),
@@ -382,7 +382,6 @@ PARTS: tuple[Part, ...] = (
             T.ONE_SERVER,
             T.SAME_ROUND,
             T.FRESH_UPDATES,
-            T.KNOWN_SENDERS,
             T.OWN_INTERFERENCE,
             T.SNRS,
             T.ROUND_FADES,
@@ -563,7 +562,7 @@ PARTS: tuple[Part, ...] = (
     # A device with a low battery is silent, as by a policy that reads private values.
     *_policy_rows("budget.harvest_joules"),
     Part("budget.harvest_joules", needs=(T.AIR_TIME, T.KNOWN_COST, T.PEAK_POWER), breaks=(T.ALL_STAY,)),
-    Part("budget.harvest_joules", breaks=(T.ALL_SEND, T.KNOWN_SENDERS), only=_has_no_server),
+    Part("budget.harvest_joules", breaks=(T.ALL_SEND,), only=_has_no_server),
     Part("runtime.clock = wall", "virtual or paced", breaks=(T.AIR_TIME,)),
     Part("device.cycles_per_sample = auto and training.loop = script", "a number", breaks=(T.KNOWN_CYCLES,)),
     Part("radio.grid = fitted", "continuous", needs=(T.KNOWN_CYCLES,)),

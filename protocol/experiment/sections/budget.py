@@ -15,9 +15,10 @@ from protocol.experiment.base.section import Section
 class Budget(Section):
     """Budgets of simulated energy and time, where `inf` means no limit; see `hearsay docs budgets`."""
 
-    joules: Annotated[PerDevice, Each(gt=0)] = inf
+    joules: Annotated[PerDevice, Each(ge=0)] = inf
     """One device's energy budget for the whole run, for computing, transmitting, receiving and idling.
-    With `harvest_joules`, it is the initial charge of its battery, and `inf` is mains power."""
+    With `harvest_joules`, it is the initial charge of its battery, which may be 0, and `inf` is mains
+    power."""
     seconds: Annotated[PerDevice, Each(gt=0)] = inf
     """Simulated time by which one device must have finished."""
     run_joules: Annotated[float, Field(gt=0)] = inf
@@ -54,3 +55,5 @@ class Budget(Section):
     def _conflicts(self) -> Iterator[str]:
         if self.recharges and not isfinite(least(self.joules)):
             yield "budget.harvest_joules: needs a battery; set budget.joules to its initial charge"
+        if not self.recharges and not least(self.joules):
+            yield "budget.joules: must be greater than 0, unless budget.harvest_joules recharges a battery"

@@ -5,7 +5,8 @@
 Devices in different rounds would use different slots at the same time. So all wait for the end of the last
 superframe that a round may need, and the next round counts from there. Asynchronous gossip has no such
 common end, and keeps the slots of all possible links. The idealised rate of papers reserves no time for the
-lowest rate: on parallel links, a device waits only for its partners and for what all are known to need.
+lowest rate: on parallel links, a device waits only for its partners and for what all are known to need. With
+free side information, that is nothing if messages may be short or absent.
 
 If all devices know the decision of a policy, the round is as long as its local steps and frames need. If they
 do not, it keeps all slots, and devices first announce in a header each whether they take part.
@@ -13,12 +14,13 @@ do not, it keeps all slots, and devices first announce in a header each whether 
 
 from collections.abc import Sequence
 from dataclasses import replace
+from math import isnan, nan
 from typing import NamedTuple
 
 import numpy as np
 
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.sized import has_variable_messages
+from protocol.experiment.sized import has_irregular_messages
 from protocol.link.access.contention import Attempt, Medium
 from protocol.link.access.medium_access import Access, least_period_s, plan_turns
 from protocol.link.access.power_medium import PowerMedium, medium_of
@@ -80,7 +82,9 @@ class SlotsOfRounds:
         self._colours = np.array(colours) if interferes else None
         self._planned: dict[tuple[int, int], tuple[Access, float, float]] = {}
         self._coloured: tuple[Links, list[int], int] | None = None
-        self._planned_for: tuple[object, ...] | None = None
+        self._planned_for: tuple[object, ...] = ()
+        self.best_sinr_db = nan
+        """The highest SINR that a custom channel has given a link of the round; NaN without one."""
 
     def of(self, round_: int, links: Links, start_air_s: float, decided: Decided | None = None) -> RoundSlots:
         """Return the slots of a round that begins at start_air_s; links: before any policy."""
@@ -89,7 +93,8 @@ class SlotsOfRounds:
         slots, max_degree = self._slots(links, decided.links if decided else links)
         links = decided.links if decided else links
         key = (max(slots) + 1 if max_degree else 0), max_degree
-        if (demands := decided and (decided.training_s, decided.formats)) != self._planned_for:
+        demands = decided and (decided.training_s, decided.formats), self.best_sinr_db
+        if demands != self._planned_for:
             self._planned, self._planned_for = {}, demands
         if key not in self._planned:
             self._planned[key] = self._plan(*key, decided)
@@ -169,15 +174,14 @@ class SlotsOfRounds:
     def _reserved_s(self, access: Access) -> float:
         """Return the time that all devices spend on a gossip step without slots, even those without links."""
         radio = access.radio
-        if radio.contends:
+        if radio.contends or (radio.has_free_side_information and has_irregular_messages(self._experiment)):
             return 0.0
         if not radio.has_idealised_rate:
             return access.attempt_s
         if radio.snr != "given" or radio.fade.kind != "none" or self._experiment.has_decisions:
             return 0.0  # a device knows only the capacities of its own links
-        if has_variable_messages(self._experiment):
-            return 0.0
-        return access.attempt_s * float(airtime_share(radio, np.array(10 ** (radio.snr_db / 10))))
+        snr_db = radio.snr_db if isnan(self.best_sinr_db) else self.best_sinr_db
+        return access.attempt_s * float(airtime_share(radio, np.array(10 ** (snr_db / 10))))
 
     def _fitted(self, access: Access, decided: Decided | None) -> Access:
         """Return the slots with turns that are as long as the longest frame of a decision."""

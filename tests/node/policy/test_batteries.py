@@ -7,6 +7,7 @@ import hearsay
 from coordinator.results.history import frames
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.history.history import history
+from coordinator.run import variant
 from hearsay import Decision
 from hearsay.sweeps.points.axes import parse_axes
 from node.radio.harvest import create_battery, harvest_j
@@ -64,6 +65,24 @@ def test_levels_and_rests_follow_the_recursion(kind):
 def test_exactly_enough_is_enough():
     table = rounds_of(*IDEAL, f"budget.joules={ROUND_J}", f"budget.harvest_joules={ROUND_J / 3}")
     assert table[table.device == 0].trains.tolist() == [True, False, False] * 4
+
+
+def test_only_a_battery_may_start_empty():
+    table = rounds_of(*IDEAL, "budget.joules=0", f"budget.harvest_joules={ROUND_J / 2}")
+    assert table[table.device == 0].trains.tolist() == [False, *[False, True] * 5, False]
+    with pytest.raises(BadInput, match=r"budget\.joules: must be greater than 0, unless"):
+        with_settings("budget.joules=[1, 0, 1, 1]")
+
+
+def test_isolated_devices_rest_and_idle_as_in_gossip_over_a_free_radio():
+    together = with_settings("radio.kind=ideal", "rounds=12", *SUN, "budget.joules=[inf, 0.02, 0.02, 0]")
+    columns = ["trains", "air_s", "joules", "battery_joules"]
+    tables = [
+        frames.rounds(history(events_of(one, rehearse(one))))[columns].astype(float)
+        for one in (together, variant(together, "isolated"))
+    ]
+    assert 0.3 < tables[0].trains.mean() < 0.9
+    np.testing.assert_allclose(*tables)
 
 
 @kinds
@@ -151,7 +170,6 @@ def test_batteries_that_keep_devices_from_learning_are_named():
         "aggregation.staleness_rounds=1",
         "aggregation.final_average=true",
         "radio.access=csma",
-        f"radio.channel={CHANNELS}:same",
         "runtime.clock=wall",
         "budget.joules=inf",
         "budget.harvest_joules=[1, 2]",

@@ -12,7 +12,6 @@ from hearsay.testing import check_channel
 from node.radio.radio import RadioState
 from protocol.errors import BadInput
 from protocol.experiment.base.method_specs import DeclaredMethod
-from protocol.experiment.checks.traits import find_unmet_declarations
 from protocol.experiment.sized import with_method
 from protocol.link.channel import frame_layout
 from tests.support.channels import CHANNELS
@@ -208,9 +207,7 @@ def test_refusals_name_the_setting(settings):
         with_settings(channel("same"), *settings)
 
 
-def test_unknown_senders_are_refused():
-    experiment = with_settings(channel("same"), "aggregation.method=tests.support.custom_methods:Sometimes")
-    assert "radio.channel" in next(find_unmet_declarations(experiment, DeclaredMethod(optional=True)))
+def test_private_decisions_in_gossip_are_refused():
     with pytest.raises(BadInput, match="reads private values in round 0"):
         rehearse(with_settings(channel("same"), *PRIVATE))
 
