@@ -132,6 +132,8 @@ def _captions(record: SweepRecord) -> list[str]:
     finished = [point.numbers for point in record.points if point.numbers]
     if record.target is not None and any(one.mean_model_score is not None for one in finished):
         captions.append("in runs that evaluate the averaged model, the target applies to its score")
+    if "tx_bytes_to_target" in costs_to_target(record):
+        captions.append("bytes are those passed to sockets, and radio bytes those of transmitted packets")
     if record.target is not None and (short := sum(one.rounds_to_target is None for one in finished)):
         captions.append(
             f"runs that did not reach {record.target:g}: {short}; their rows show no costs to reach it"

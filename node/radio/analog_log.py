@@ -12,6 +12,7 @@ import torch
 from node.host.processor import bring
 from protocol.arrays import Bools
 from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
+from protocol.wire.logged_values import means_of
 
 _TILE = 1 << 16
 """Values that are compared at a time, so that a large model needs no further copies."""
@@ -56,7 +57,7 @@ class AnalogLog:
 
     def values(self) -> dict[str, float]:
         """Return the values of the round by name; a ratio is left out if its exact sum is zero."""
-        found = {name: sum(values) / len(values) for name, values in self.logged.items()}
+        found = means_of(self.logged)
         if not self._squares:
             return found
         error, exact, active_error, active = map(fsum, zip(*self._squares, strict=True))

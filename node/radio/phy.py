@@ -7,6 +7,7 @@ frames take no time and have no errors.
 import sys
 from dataclasses import dataclass, replace
 from functools import cached_property
+from math import inf
 from typing import NamedTuple
 
 import numpy as np
@@ -174,14 +175,20 @@ class Phy:
         reached = self._peers.send(receivers, Kind.PARAMETERS, transmission.outgoing, stamp)
         if self.radio.counts_sizes and not transmission.attempt:
             self.radio.sent_sizes = SentSizes.sum((self.radio.sent_sizes, frame_format.sizes))
+        bits = frame_format.layout.num_bits
         if reached and passage:
             self.radio.ledger.wait_for_slot(start_air_s, start_air_s + passage.waited_s)
             sending_s = passage.sending_s(airtime_s, self._header_s(frame_format))
             self.radio.ledger.transmit(reached, sending_s, joules=self.radio.tx_power_w * sending_s)
+            header_s = self._header_s(frame_format)
+            repeats = (sending_s - header_s) / (airtime_s - header_s)  # collided packets are sent again
+            bits = round(bits * repeats)
         elif reached and not self._ideal:
             self.radio.ledger.wait_for_slot(ready_air_s, start_air_s)
             joules = self.radio.tx_power_w * airtime_s
             self.radio.ledger.transmit(reached, airtime_s, joules=joules, start_air_s=start_air_s)
+        if reached and self.radio.is_on_air and not (self.radio.channel and self._is_free_to(receivers)):
+            self.radio.ledger.tx_bits += bits
         return Transmitted(start_air_s, end_air_s, reached, modulation)
 
     def receive(self, header: Header, frame_format: FrameFormat, *, turn: int) -> tuple[float, Reception]:
@@ -203,6 +210,10 @@ class Phy:
                 reception = self._receptions.draw(key, frame_format.layout, access, tuning.snr_db, quality)
             else:
                 reception = self._receptions.of(key, frame_format.layout, access, tuning.snr_db)
+        if reception.sinr < inf:
+            counters = self.radio.counters(sender)
+            counters.sinr_sum += reception.sinr
+            counters.num_sinrs += 1
         airtime_s = header.adaptation.airtime_s or self._airtime_s(frame_format, modulation, tuning)
         arrival_air_s, acks_s = header.air_s + airtime_s, 0.0
         if self.radio.medium is not None:
@@ -218,6 +229,10 @@ class Phy:
             if acks_s:
                 self.radio.ledger.transmit((sender,), acks_s)
         return arrival_air_s, reception
+
+    def _is_free_to(self, receivers: tuple[int, ...]) -> bool:
+        """Say whether a custom channel has made the links to all receivers of a transmission free."""
+        return all(self.radio.quality(self._peers.device, device).sinr_db == inf for device in receivers)
 
     def _access(self, tuning: Tuning) -> Access:
         """Return the slot timing with the bandwidth that a sender has chosen."""

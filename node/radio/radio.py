@@ -51,6 +51,7 @@ from protocol.topology.places import Places
 from protocol.topology.topology import Topology
 from protocol.wire.choice import UNTUNED, Choice, Tuning
 from protocol.wire.codecs.codec import Layout
+from protocol.wire.logged_values import Logged
 from protocol.wire.messages.from_coordinator import Start
 from protocol.wire.sent_sizes import SentSizes
 
@@ -78,6 +79,8 @@ class RadioState:
         self.has_sampled_links = has_stale_clients(experiment)
         """Whether a server uses only some of its links in a round."""
         self.config = experiment.radio
+        self.is_on_air = not (experiment.aggregation.has_ideal_downlink and device == SERVER)
+        """Whether its frames count as transmitted, which those of an ideal downlink do not."""
         access = plan_access(
             experiment,
             layout,
@@ -132,6 +135,7 @@ class RadioState:
         self.values_out_of_range = 0
         """Values of this round's frames that the codec could not represent."""
         self.analog_log = AnalogLog()
+        self.method_log: Logged = {}
         is_judged = self.config.has_free_side_information or has_variable_messages(experiment)
         self.counts_sizes = is_judged and self.config.kind != "ideal"
         self.sent_sizes: SentSizes | None = None
@@ -357,6 +361,7 @@ class RadioState:
         self.sent_sizes = None
         self.values_out_of_range = 0
         self.analog_log = AnalogLog()
+        self.method_log = {}
 
     @property
     def spent_j(self) -> float:
@@ -483,7 +488,8 @@ class RadioState:
 
     def tally(self) -> Tally:
         """Return this round's counters and costs."""
-        return Tally(self.air_s, self.ledger, self._counters, self.values_out_of_range)
+        has_bytes = self.config.kind != "analog"
+        return Tally(self.air_s, self.ledger, self._counters, self.values_out_of_range, has_bytes)
 
     @contextmanager
     def reopening(self, tally: Tally) -> Iterator[None]:

@@ -87,4 +87,7 @@ class Receptions:
             snr = quality.sinr(snr)
             radio = quality.error_model(radio)
             table = table if radio.has_snr else None
-        return apply_channel(layout, radio, snr, key, seed=self._seed, receiver=self._receiver, table=table)
+        found = apply_channel(layout, radio, snr, key, seed=self._seed, receiver=self._receiver, table=table)
+        if not access.radio.has_snr:
+            return found
+        return Reception(found.intact, found.bit_errors, found.bad, float(snr.sum()) / snr.size)

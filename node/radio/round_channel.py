@@ -22,6 +22,7 @@ from protocol.link.received_power import Measurements, ReceivedPower, received_p
 from protocol.radio.hardware import fleet
 from protocol.radio.link_budget import noise_dbm
 from protocol.topology.links import Links
+from protocol.wire.logged_values import Logged
 from protocol.wire.messages.from_coordinator import Start
 
 
@@ -52,6 +53,8 @@ class RoundChannel:
         """By sender and receiver. A link that is missing has the planned quality."""
         self.best_sinr_db = nan
         """The highest SINR that a custom channel has returned in this round; NaN if it has returned none."""
+        self.logged: Logged = {}
+        """What a custom channel has logged in its latest call."""
 
     @staticmethod
     def is_needed(experiment: Experiment, start: Start) -> bool:
@@ -131,6 +134,7 @@ class RoundChannel:
         links.flags.writeable = False
         powers, bands = self._powers_and_bands(np.count_nonzero(links, axis=1) > 0)
         values = self._policy.decider.values if self._policy else {}
+        self.logged = {}
         state = ChannelState(
             experiment=self._experiment,
             round=round_,
@@ -142,6 +146,7 @@ class RoundChannel:
             points_m=self._points_m(round_).copy(),
             memory=self.custom.memory,
             _find_gains=partial(self._gains, round_),
+            _logged=self.logged,
         )
         table = self.custom(state)
         self.qualities = {way: Quality(0.0, *table[way].tolist()) for way in self._interferers}

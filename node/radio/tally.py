@@ -17,6 +17,8 @@ class LinkCounters(RunningCounts):
     attempts: int = 0
     missing: Missing = ""
     stale_rounds: int = 0
+    sinr_sum: float = 0.0
+    num_sinrs: int = 0
 
 
 class Tally(NamedTuple):
@@ -27,6 +29,8 @@ class Tally(NamedTuple):
     ledger: Ledger
     counters: dict[int, LinkCounters]
     values_out_of_range: int
+    has_bytes: bool
+    """False with an analog radio, whose amplitudes are no bytes."""
 
     def link_reports(self) -> dict[int, LinkReport]:
         """Return the counters and costs of each link."""
@@ -45,4 +49,5 @@ class Tally(NamedTuple):
             compute_j=ledger.compute_j,
             idle_j=ledger.idle_j,
             side_information_j=ledger.side_information_j,
+            tx_bytes=-(-ledger.tx_bits // 8) if self.has_bytes else None,
         )

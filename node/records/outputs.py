@@ -28,6 +28,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.host.notes import say, take_warnings, warn
 from protocol.host.storage.run_files import SAMPLE, parameters_file
 from protocol.random_streams import Purpose, stream
+from protocol.wire.logged_values import means_of
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import Calibration, Charge, Report, Stages, consensus_sample_size
 from protocol.wire.training_metrics import IN_TRAINING
@@ -105,6 +106,8 @@ class Reporter:
         battery = self._radio.battery
         charge = Charge(battery.level_j, battery.harvested_j) if battery else None
         analog_values = self._radio.analog_log.values()
+        channel_values = means_of(self._radio.channel.logged) if self._radio.channel else {}
+        method_values = means_of(self._radio.method_log) if self._radio.method_log else {}
         sources, has_effect = self._radio.sources.take(), self._radio.sources.has_effect
         absent = {  # they have no address until they join, and no frame is expected of them
             n
@@ -147,6 +150,8 @@ class Reporter:
                 choice=choice,
                 policy_values=policy_values,
                 analog_values=analog_values,
+                channel_values=channel_values,
+                method_values=method_values,
                 sent_sizes=sent_sizes,
                 charge=charge,
             )

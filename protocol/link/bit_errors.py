@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import pairwise
+from math import inf
 from typing import NamedTuple
 
 import numpy as np
@@ -57,6 +58,8 @@ class Reception(NamedTuple):
     bit_errors: int
     bad: tuple[BitErrors, ...] = ()
     """Bit errors of the packets that failed their CRC; empty unless keep was set."""
+    sinr: float = inf
+    """The linear SINR, as a mean over the packets; infinite if the link has none."""
 
     @property
     def num_corrupted(self) -> int:
@@ -67,7 +70,7 @@ class Reception(NamedTuple):
         """Return the reception if nothing arrives of the packets that are not clear, not even wrong bits."""
         kept = [(flips, clear[flips.packets]) for flips in self.bad]
         bad = tuple(BitErrors(flips.packets[rows], flips.bits[rows]) for flips, rows in kept if rows.any())
-        return Reception(self.intact & clear, self.bit_errors, bad)
+        return Reception(self.intact & clear, self.bit_errors, bad, self.sinr)
 
 
 def receive(layout: Layout, ber: Floats, rng: np.random.Generator, *, keep: bool = False) -> Reception:

@@ -14,6 +14,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.radio.link_budget import noise_dbm
 from protocol.random_streams import Purpose, stream
+from protocol.wire.logged_values import Logged, log_values
 
 _LIMITS = {"sinr_db": (-inf, inf), "ber": (0.0, 0.5), "packet_loss": (0.0, 1.0)}
 _MAX_SINR_DB = 300.0
@@ -50,6 +51,15 @@ class ChannelState:
     memory: dict[Any, Any]
     """Numbers, arrays, lists and dicts that the channel keeps between rounds; checkpoints contain them."""
     _find_gains: Callable[[], Floats] = field(repr=False)
+    _logged: Logged = field(default_factory=dict, repr=False)
+
+    def log(self, **values: float) -> None:
+        """Add columns to `Run.rounds`. A round has each value once, in the row of its first scored device.
+
+        Args:
+            **values: A real number for each name.
+        """
+        log_values(self._logged, values, "state.log")
 
     @property
     def num_devices(self) -> int:

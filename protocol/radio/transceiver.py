@@ -3,7 +3,6 @@
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from math import inf, isnan
-from numbers import Real
 from typing import Any, NamedTuple, Protocol
 
 import numpy as np
@@ -14,10 +13,7 @@ from protocol.experiment.sections.radio import Analog
 from protocol.radio.analog import Signal, truncated_inversion
 from protocol.radio.analog_values import BUILT_IN
 from protocol.theory.fading_distributions import Complexes
-
-MAX_VALUES = 16
-MAX_NAME_BYTES = 32
-"""Limits of what a transceiver logs, which keep the report of a round small."""
+from protocol.wire.logged_values import log_values
 
 
 class InvalidEstimate(ValueError):
@@ -190,18 +186,7 @@ class AnalogBlock:
         Args:
             **values: A real number for each name.
         """
-        logged = self._slot.logged
-        for name, value in values.items():
-            if not isinstance(value, Real | np.bool_):
-                raise InvalidEstimate(f"block.log got a {type(value).__name__} as {name}; expected a float")
-            if name in BUILT_IN or len(name.encode()) > MAX_NAME_BYTES:
-                raise InvalidEstimate(
-                    f"block.log got the name {name!r}; expected at most {MAX_NAME_BYTES} characters, and "
-                    f"none of {', '.join(BUILT_IN)}"
-                )
-            logged.setdefault(name, []).append(float(value))
-        if len(logged) > MAX_VALUES:
-            raise InvalidEstimate(f"block.log got {len(logged)} names; expected at most {MAX_VALUES}")
+        log_values(self._slot.logged, values, "block.log", InvalidEstimate, reserved=BUILT_IN)
 
     def add(self, estimate: ArrayLike) -> None:
         """Add to the estimate of the sum.

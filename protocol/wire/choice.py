@@ -6,7 +6,7 @@ from struct import Struct
 from typing import NamedTuple
 
 MAX_VALUES, MAX_NAME_BYTES = 16, 32
-"""Limits of the values that a policy adds to its decision."""
+"""Limits of the values that a policy adds to its decision, or that a component logs in a round."""
 _ENTRY = Struct(f"<{MAX_NAME_BYTES}sd")
 VALUES_BYTES = MAX_VALUES * _ENTRY.size
 FULL_BITS = 32

@@ -5,8 +5,9 @@ simulated seconds and joules are NaN.
 """
 # See docs/decisions/0041-results-as-pandas-tables.md
 
+from collections import defaultdict
 from collections.abc import Iterable
-from math import fsum, nan
+from math import fsum, log10, nan
 
 import pandas as pd
 
@@ -49,6 +50,7 @@ def rounds(run: History) -> pd.DataFrame:
     and with `training.evaluate = "mean"` the metrics of the averaged model, as `mean_model_<name>`.
     Only a run with a policy has the columns of its decisions, and only one with an analog radio those of
     the aggregation error and of its transceiver. Batteries that recharge add decisions and their `Charge`.
+    The last columns say what happened on the air, and what a channel function and a custom method logged.
     """
     joules, wall_s = [0.0] * run.num_devices, [0.0] * run.num_devices
     names, distances, rows = sorted(run.metrics), dict[int, float](), list[tuple[float, ...]]()
@@ -57,6 +59,7 @@ def rounds(run: History) -> pd.DataFrame:
     analog: dict[tuple[int, int], dict[str, float]] = {}
     charges: dict[tuple[int, int], dict[str, float]] = {}
     of_mean: dict[int, dict[str, float]] = {}
+    on_air = _OnAir()
     for event in run.events:
         if isinstance(event, MeanEvaluated):
             of_mean[event.round] = event.metrics
@@ -73,6 +76,7 @@ def rounds(run: History) -> pd.DataFrame:
                 analog[event.device, event.round] = event.analog_values
             if event.charge:
                 charges[event.device, event.round] = event.charge._asdict()
+            on_air.add(event)
             if event.choice:
                 choices[len(rows)] = event.choice
             rows.append(
@@ -102,17 +106,66 @@ def rounds(run: History) -> pd.DataFrame:
     table = _with_values(table, charges, "device_")
     table = _with_values(table, logged, "policy_")
     table = _with_values(table, analog, "transceiver_")
+    table = on_air.added_to(table, min(run.stayed, default=0))
     return _simulated(run, table, ("air_s", "joules"))
+
+
+class _OnAir:
+    """Collects the last columns of `rounds`. Earlier ones, such as a policy's values, keep their names."""
+
+    def __init__(self) -> None:
+        self._costs: dict[tuple[int, int], dict[str, float]] = {}
+        self._arrived = defaultdict[tuple[int, int], tuple[float, int]](lambda: (0.0, 0))
+        """The sum and the number of SINRs, by sender and round."""
+        self._of_channel: dict[int, dict[str, float]] = {}
+        self._of_method: dict[tuple[int, int], dict[str, float]] = {}
+
+    def add(self, report: Report) -> None:
+        row = report.device, report.round
+        self._costs[row] = {"tx_bytes": _or_nan(report.cost.tx_bytes)}
+        for sender, link in report.links.items():
+            if link.num_sinrs:
+                total, count = self._arrived[sender, report.round]
+                self._arrived[sender, report.round] = total + link.sinr_sum, count + link.num_sinrs
+        if report.channel_values:
+            self._of_channel[report.round] = report.channel_values
+        if report.method_values:
+            self._of_method[row] = report.method_values
+
+    def added_to(self, table: pd.DataFrame, first: int) -> pd.DataFrame:
+        """Return the table with these columns; the rows of the first device get the channel's values."""
+        for row, costs in self._costs.items():
+            costs["sinr_db"] = _sinr_db(*self._arrived[row])
+        table = _with_values(table, self._costs, "radio_")
+        table = _with_values(table, {(first, k): one for k, one in self._of_channel.items()}, "channel_")
+        return _with_values(table, self._of_method, "method_")
+
+
+def _sinr_db(total: float, count: int) -> float:
+    """Return the mean of some linear SINRs in dB, which compares with the planned `mean_sinr_db`."""
+    return 10 * log10(total / count) if total else nan
 
 
 def _with_values(
     table: pd.DataFrame, values: dict[tuple[int, int], dict[str, float]], prefix: str
 ) -> pd.DataFrame:
-    """Return `rounds` with named values by device and round; a name that is taken gets the prefix."""
+    """Return `rounds` with named values by device and round."""
     if not values:
         return table
-    own = pd.DataFrame([values.get(row, {}) for row in zip(table["device"], table["round"], strict=True)])
-    return table.join(own.rename(columns=lambda name: prefix + name if name in table else name))
+    rows = zip(table["device"], table["round"], strict=True)
+    return _joined(table, [values.get(row, {}) for row in rows], prefix)
+
+
+def _joined(table: pd.DataFrame, rows: list[dict[str, float]], prefix: str) -> pd.DataFrame:
+    """Return a table with further values for each row; a name that is taken gets the prefix."""
+    own = pd.DataFrame(rows)
+    table = table.copy()
+    for name in own:
+        column = name
+        while column in table or (column != name and column in own):
+            column = f"{prefix}{column}"
+        table[column] = own[name]
+    return table
 
 
 def _decisions(choices: dict[int, Choice]) -> pd.DataFrame:
@@ -179,6 +232,7 @@ def devices(run: History) -> pd.DataFrame:
         table = table.join(decided.rename(columns=lambda name: _policy_column(name, run)))
     if traffic := real_traffic(run):
         table = table.merge(pd.DataFrame([one.model_dump() for one in traffic.devices]), on="device")
+    table = _joined(table, [{"tx_bytes": _or_nan(totals.tx_bytes)} for totals in run.devices], "radio_")
     return _simulated(run, table, ("air_s", *JOULES))
 
 
@@ -186,7 +240,8 @@ def links(run: History) -> pd.DataFrame:
     """Return one row per directed link, from `sender` to `receiver`, with totals of the run.
 
     `mean_snr_db` and `mean_sinr_db` are planned values at the receiver, without and with interference.
-    They are NaN without a simulated radio, and with a given error rate.
+    They are NaN without a simulated radio, and with a given error rate. `sinr_db` is the mean that digital
+    frames really had. It is also NaN on a free link, and if some rounds are of release 0.8 or earlier.
     Only a run with links between hosts has the columns of `RealLink`, which are NaN for its other links.
     """
     reported = run.links
@@ -210,6 +265,13 @@ def links(run: History) -> pd.DataFrame:
         real = pd.DataFrame([one.model_dump() for one in traffic.links])
         real = real.astype({"throughput_bytes_per_s": float, "round_trip_wall_s": float})
         table = table.merge(real, how="outer", on=["sender", "receiver"])
+    sinrs_db = {
+        (sender, receiver): _sinr_db(link.sinr_sum, link.num_sinrs)
+        for (receiver, sender), link in reported.items()
+        if run.devices[receiver].tx_bytes is not None  # or some of its rounds lack them
+    }
+    ways = zip(table["sender"], table["receiver"], strict=True)
+    table["sinr_db"] = [sinrs_db.get(way, nan) for way in ways]
     return _simulated(run, table, ("tx_air_s", "joules"))
 
 

@@ -4,6 +4,7 @@ They take the same memory for any number of rounds.
 """
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from operator import add, attrgetter
 
@@ -16,8 +17,14 @@ from protocol.wire.link_counts import LINK_COUNTS, RunningCounts
 from protocol.wire.messages.from_device import LinkReport, Report, RoundCost, Stages
 from protocol.wire.sent_sizes import SentSizes
 
-_SUMMED = (*LINK_COUNTS, "tx_air_s", "tx_j", "rx_j")
+_SUMMED = (*LINK_COUNTS, "tx_air_s", "tx_j", "rx_j", "sinr_sum", "num_sinrs")
 _STAGES = attrgetter(*Stages.model_fields)
+
+
+def total_bytes(parts: Iterable[int | None]) -> int | None:
+    """Return the sum of some `tx_bytes`; None if one is missing, since a partial sum would mislead."""
+    counts = list(parts)
+    return None if None in counts else sum(filter(None, counts))
 
 
 @dataclass
@@ -31,6 +38,8 @@ class LinkTotals(RunningCounts):
     tx_air_s: float = 0.0
     tx_j: float = 0.0
     rx_j: float = 0.0
+    sinr_sum: float = 0.0
+    num_sinrs: int = 0
     missing: Counter[str] = field(default_factory=Counter)
     """Reason -> number of frames; the empty reason counts frames that were mixed."""
     stale_rounds: int = 0
@@ -110,6 +119,9 @@ class DeviceTotals:
     """Last round in which values of other devices entered its model."""
     local_steps: int | None = 0
     bytes_sent: int = 0
+    counted_bytes: int = 0
+    """The sum of `RoundCost.tx_bytes` over the rounds that have it."""
+    counted_rounds: int = 0
     frames_dropped: int = 0
     deadlines_missed: int = 0
     values_out_of_range: int = 0
@@ -142,9 +154,16 @@ class DeviceTotals:
     """The built-in values of the analog radio, by name."""
     sent_sizes: SentSizes | None = None
 
+    @property
+    def tx_bytes(self) -> int | None:
+        """The bytes that it has transmitted; None unless all its rounds have counted them."""
+        return self.counted_bytes if self.counted_rounds == self.num_rounds else None
+
     def add(self, report: Report) -> None:
         """Add the report of a round."""
         self._add_common(report, report.cost)
+        self.counted_bytes += report.cost.tx_bytes or 0
+        self.counted_rounds += report.cost.tx_bytes is not None
         self.num_rounds += 1
         self.last_round = max(self.last_round, report.round)
         self.frames_dropped += sum(report.dropped.values())
@@ -175,6 +194,8 @@ class DeviceTotals:
     def extend(self, later: "DeviceTotals") -> None:
         """Add the totals of later rounds."""
         self._add_common(later, later)
+        self.counted_bytes += later.counted_bytes
+        self.counted_rounds += later.counted_rounds
         self.num_rounds += later.num_rounds
         self.last_round = max(self.last_round, later.last_round)
         self.last_mixed_round = max(self.last_mixed_round, later.last_mixed_round)

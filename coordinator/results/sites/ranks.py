@@ -44,7 +44,7 @@ def _by_key(tables: Sequence[Mapping[Any, Any]]) -> dict[Any, list[Any]]:
 def _total(parts: Sequence[Costs]) -> Costs:
     fields = _by_key([dict(one) for one in parts])
     return parts[0].model_copy(
-        update={k: sum(values) for k, values in fields.items() if k not in _NOT_SUMMED}
+        update={k: sum(values) for k, values in fields.items() if k not in _NOT_SUMMED and None not in values}
     )
 
 

@@ -158,6 +158,10 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Whether the printed summary has simulated time and energy; at sites, some setting must ask for them."""
     bytes_sent: int
     """Bytes handed to sockets, headers and acknowledgements included."""
+    tx_bytes: int | None = None
+    """Bytes of the packets that were transmitted, with checksums and retransmissions. A broadcast counts
+    once, and an ideal downlink or a free link not at all. None with an analog radio, and with rounds of
+    release 0.8 or earlier."""
     large_payload_bytes: dict[Way, int] | None = None
     """With `zmq`: bytes of payloads from 64 KiB on, by the way that they took; smaller ones take TCP."""
     real_traffic: RealTraffic | None = None

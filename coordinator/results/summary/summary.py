@@ -13,6 +13,7 @@ from coordinator.results.history.energy_totals import by_device, by_link
 from coordinator.results.history.history import LOSS, History
 from coordinator.results.history.means import mean_over_devices, with_pooled
 from coordinator.results.history.real_traffic import real_traffic
+from coordinator.results.log.totals import total_bytes
 from coordinator.results.summary.choices import run_choices
 from coordinator.results.summary.fields import SimulatedCosts, SummaryFields
 from coordinator.results.summary.majority import majority_baseline
@@ -151,6 +152,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         waiting=waiting_of(run, experiment),
         shows_simulated_costs=shows_simulated_costs(experiment, at_sites=run.started.at_sites),
         bytes_sent=sum(device.bytes_sent for device in run.devices),
+        tx_bytes=total_bytes(device.tx_bytes for device in run.devices),
         large_payload_bytes=run.ended.large_payload_bytes,
         real_traffic=real_traffic(run),
         **{name: sum(getattr(link, name) for link in links) for name in LINK_COUNTS},

@@ -168,6 +168,8 @@ def _has_radio(runs: Sequence[SummaryFields]) -> bool:
 def _communication_rows(runs: Sequence[SummaryFields]) -> Rows:
     """Return the rows of the traffic; counts of errors appear only if some run has one."""
     rows: Rows = {"bytes sent": lambda s: f"{s.bytes_sent:,}"}
+    if any(s.radio == "digital" and s.tx_bytes for s in runs):
+        rows["bytes transmitted by radio"] = lambda s: or_dash(s.tx_bytes, ",")
     if any(s.packets_lost or (s.packets_sent and s.radio != "ideal") for s in runs):
         rows["packets sent"] = lambda s: f"{s.packets_sent:,}"
         rows["packets lost, either direction"] = lambda s: _share(s.packets_lost, s.packets_sent)

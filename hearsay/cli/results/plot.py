@@ -45,10 +45,11 @@ def plot(
         str,
         typer.Option(
             "--x",
-            metavar="round|air_s|joules|bytes|wall_s|SETTING",
+            metavar="round|air_s|joules|bytes|tx_bytes|wall_s|SETTING",
             help="Horizontal axis: `round`, `air_s` (simulated time of the slowest device), `joules` (energy "
-            "of all devices), `bytes` (sent by all devices) or `wall_s` (wall-clock time). With a numeric "
-            "setting, such as `radio.packet_loss`, each run gives one point: its result.",
+            "of all devices), `bytes` (passed to sockets by all devices), `tx_bytes` (transmitted by their "
+            "radios) or `wall_s` (wall-clock time). With a numeric setting, such as `radio.packet_loss`, "
+            "each run gives one point: its result.",
         ),
     ] = "round",
     y: Metric = "",

@@ -23,9 +23,14 @@ from protocol.errors import BadInput, nearest
 from protocol.radio.analog_values import ERRORS
 from protocol.wire.messages.from_device import Report
 
-X_COLUMNS = ("round", "air_s", "joules", "bytes", "wall_s")
+X_COLUMNS = ("round", "air_s", "joules", "bytes", "tx_bytes", "wall_s")
 BANDS = ("seed", "std", "device")
 CONSENSUS = "consensus_distance"
+SINR = "sinr_db"
+OVER_ROUNDS = (*ERRORS, SINR)
+"""Values that are drawn anew in each round, so that the result of a run is their mean."""
+_SO_FAR = "bytes so far"
+_OF_ALL = ("joules", "bytes", "tx_bytes")
 
 
 @dataclass(frozen=True)
@@ -56,6 +61,8 @@ class Curves:
     """The names of the runs that have each kind of fault."""
     rows: Sequence[tuple[str, Sequence[Seed]]] = ()
     """The label and the seeds of each curve, even of one without any run."""
+    is_metric: bool = True
+    """Whether y is a metric of the task."""
 
 
 def read_curves(
@@ -80,6 +87,7 @@ def read_curves(
     title, texts, unnamed = label_groups(groups, labels)
     errors = {CONSENSUS, *ERRORS}
     columns = set[str]()
+    metrics = set[str]()
     rows = []
     for name, group in zip(texts, groups, strict=True):
         seeds = []
@@ -95,6 +103,7 @@ def read_curves(
                 errors |= {frames.metric_column(score.name), MEAN_MODEL + score.name}
             shown = y if of_devices else _progress_column(log, y)
             columns.add(shown)
+            metrics.update(map(frames.metric_column, (score.name, *log.metrics)))
             trace = _trace(log, x, shown) if x in X_COLUMNS else _result(log, float(run.value(x) or 0), shown)
             repeated = ["same seed as another run"] if repeats[run.value(x), run.value(SEED)] > 1 else []
             seeds.append(Seed(run, trace, [*faults_of(run, log), *repeated]))
@@ -110,7 +119,8 @@ def read_curves(
     if unnamed and not names:
         notes.append(f"curves also differ in {', '.join(unnamed)}")
     faults = fault_notes([(seed.run, seed.faults) for _, seeds in rows for seed in seeds])
-    return Curves(x, y, band, title, y in errors or y.endswith("loss"), curves, notes, faults, rows)
+    is_error = y in errors or y.endswith("loss")
+    return Curves(x, y, band, title, is_error, curves, notes, faults, rows, is_metric=y in metrics)
 
 
 def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
@@ -147,12 +157,12 @@ def _trace(run: History, x: str, y: str) -> Trace:
     left out, which may be all rounds of a run that diverged.
     """
     run_id, table = run.started.run_id, frames.rounds(run)
-    known = sorted(set(table.columns) - {"device", *X_COLUMNS})
+    known = sorted(set(table.columns) - {"device", *X_COLUMNS} | {"tx_bytes"})
     if y not in known:
         raise BadInput(f"--y {y}: {run_id} has none; expected one of: {', '.join(known)}")
-    if x == "bytes":
-        table[x] = _bytes_so_far(run, table)
-    if x != "round" and table[x].isna().all():
+    if x in ("bytes", "tx_bytes"):
+        table[_SO_FAR] = _bytes_so_far(run, table, x)
+    elif x != "round" and table[x].isna().all():
         raise BadInput(f"--x {x}: {run_id} has no simulated time; use --x round or --x wall_s")
 
     def by_device(column: str) -> pd.DataFrame:
@@ -177,8 +187,8 @@ def _trace(run: History, x: str, y: str) -> Trace:
     if x == "round":
         places = values.index.to_numpy(float) + 1
     else:
-        spent = by_device(x).ffill().loc[values.index]
-        places = (spent.sum(axis=1) if x in ("joules", "bytes") else spent.max(axis=1)).to_numpy(float)
+        spent = by_device(_SO_FAR if _SO_FAR in table else x).ffill().loc[values.index]
+        places = (spent.sum(axis=1) if x in _OF_ALL else spent.max(axis=1)).to_numpy(float)
     is_common = run.mean_model is not None and y.startswith(MEAN_MODEL)  # a mean would round it
     mean = values.max(axis=1) if is_common else values.mean(axis=1)
     if run.started.num_test and y in map(frames.metric_column, run.metrics):
@@ -187,15 +197,21 @@ def _trace(run: History, x: str, y: str) -> Trace:
     return Trace(places, np.array([mean, values.min(axis=1), values.max(axis=1)]))
 
 
-def _bytes_so_far(run: History, table: pd.DataFrame) -> list[int]:
-    """Return the bytes sent up to each row of `rounds`, including the rounds that the log has thinned out."""
+def _bytes_so_far(run: History, table: pd.DataFrame, x: str) -> list[int]:
+    """Return the bytes of an axis up to each row of `rounds`, with those of rounds that were thinned out."""
+    is_radio = x == "tx_bytes"
+    if is_radio and any(device.tx_bytes is None for device in run.devices):
+        raise BadInput(
+            f"--x tx_bytes: {run.started.run_id} has an analog radio, or rounds of release 0.8 or earlier, "
+            "which lack them; use --x bytes or --x air_s"
+        )
     totals = Counter[int]()
     so_far = {}
     for event in run.events:
         if isinstance(event, Thinned):
-            totals[event.device] += event.totals.bytes_sent
+            totals[event.device] += event.totals.counted_bytes if is_radio else event.totals.bytes_sent
         elif isinstance(event, Report):
-            totals[event.device] += event.bytes_sent
+            totals[event.device] += (event.cost.tx_bytes or 0) if is_radio else event.bytes_sent
             so_far[event.device, event.round] = totals[event.device]
     return [so_far[row] for row in zip(table["device"], table["round"], strict=True)]
 
@@ -203,13 +219,15 @@ def _bytes_so_far(run: History, table: pd.DataFrame) -> list[int]:
 def _result(run: History, place: float, y: str) -> Trace:
     """Return one point for a run: its last value, or NaN if it has diverged since.
 
-    An aggregation error is drawn anew in each round, so it gives its mean over the run instead.
+    Those of `OVER_ROUNDS` give their mean over the run instead.
     """
     trace = _trace(run, "round", y)
     if not trace.x.size:
         return Trace(np.array([place]), np.full((3, 1), np.nan))
     values = trace.over_devices[:, -1:]
-    if y in ERRORS:
+    if y == SINR:
+        values = trace.over_devices.mean(axis=1, keepdims=True)
+    elif y in ERRORS:
         means = [run.devices[device].analog.get(y) for device in run.honest(range(run.num_devices))]
         of_devices = [one.mean for one in means if one] or [np.nan]
         values = np.array([[run.mean_error(y)], [min(of_devices)], [max(of_devices)]], dtype=float)

@@ -21,12 +21,11 @@ from coordinator.results.figures.drawing import (
     save_whole,
 )
 from hearsay.sweeps.analysis.bands import SeedCurve
-from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves
-from hearsay.sweeps.analysis.headings import column_heading, heading
+from hearsay.sweeps.analysis.curves import OVER_ROUNDS, X_COLUMNS, Curves
+from hearsay.sweeps.analysis.headings import X_LABELS, column_heading, heading
 from hearsay.sweeps.analysis.quantities import interval_note
 from protocol.errors import BadInput
 from protocol.experiment.files.explain import title_of
-from protocol.radio.analog_values import ERRORS
 
 SIZES_IN = {"column": (3.5, 2.1), "page": (7.16, 2.4)}
 """Width, and height without legend, in inches; the widths are those of IEEE journals."""
@@ -82,9 +81,9 @@ def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     if log_x:
         axes.set_xscale("log")
         axes.xaxis.set_major_formatter("{x:g}")
-    x_label = column_heading(found.x) if found.x in X_COLUMNS else heading(title_of(found.x))
+    x_label = X_LABELS[found.x] if found.x in X_COLUMNS else heading(title_of(found.x))
     axes.set_xlabel(x_label, parse_math=False)
-    axes.set_ylabel(column_heading(found.y), parse_math=False)
+    axes.set_ylabel(column_heading(found.y, is_metric=found.is_metric), parse_math=False)
     if any(curve.label for curve in found.curves):
         _add_legend(figure, axes, found)
     save_whole(figure, path)
@@ -99,7 +98,7 @@ def caption(found: Curves) -> str:
     if found.x in X_COLUMNS:
         notes += _averaging_notes(found.curves)
     else:
-        notes.append("means over all rounds" if found.y in ERRORS else "values at the end of each run")
+        notes.append("means over all rounds" if found.y in OVER_ROUNDS else "values at the end of each run")
     if any(np.isnan(curve.mean).any() or not curve.x.size for curve in found.curves):
         notes.append("points with a run that diverged are left out")
     if any(np.isinf(curve.x).any() for curve in found.curves):

@@ -2,20 +2,25 @@
 
 from coordinator.results.history.frames import ROUND_COLUMNS
 from coordinator.results.history.history import MEAN_MODEL
-from hearsay.sweeps.analysis.curves import CONSENSUS
+from hearsay.sweeps.analysis.curves import CONSENSUS, SINR
 from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
 
-LABELS = {
+X_LABELS = {
     "round": "Round",
-    "battery_joules": "Battery charge (J)",
-    "harvested_joules": "Harvested energy (J)",
     "air_s": "Simulated time (s)",
     "joules": "Energy of all devices (J)",
-    "bytes": "Bytes sent by all devices",
+    "bytes": "Bytes passed to sockets by all devices",
+    "tx_bytes": "Bytes transmitted by all devices",
     "wall_s": "Wall-clock time (s)",
+}
+LABELS = {
+    "battery_joules": "Battery charge (J)",
+    "harvested_joules": "Harvested energy (J)",
     "loss": "Training loss",
     "validation_loss": "Validation loss",
-    "bytes_sent": "Bytes sent per device and round",
+    "bytes_sent": "Bytes passed to sockets per device and round",
+    "tx_bytes": "Bytes transmitted per device and round",
+    SINR: "SINR (dB)",
     CONSENSUS: "Consensus distance",
     MSE: "Aggregation error (MSE)",
     NMSE: "Aggregation error (NMSE)",
@@ -28,12 +33,13 @@ LABELS = {
 }
 
 
-def column_heading(column: str) -> str:
-    """Return a column of `rounds` as the label of an axis."""
+def column_heading(column: str, *, is_metric: bool = True) -> str:
+    """Return a column of `rounds` as the label of an axis; a value that a component logs keeps its name."""
     if column.startswith(MEAN_MODEL):
         return f"{column_heading(column.removeprefix(MEAN_MODEL))}, averaged model"
     words = column.removeprefix("test_").replace("_", " ")
-    return LABELS.get(column) or (words.capitalize() if column in ROUND_COLUMNS else f"Test {words}")
+    other = f"Test {words}" if is_metric else column
+    return LABELS.get(column) or (words.capitalize() if column in ROUND_COLUMNS else other)
 
 
 def heading(title: str) -> str:

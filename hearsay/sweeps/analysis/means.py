@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 
 from hearsay.sweeps.analysis.bands import spread
-from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves, Seed, read_curves
+from hearsay.sweeps.analysis.curves import OVER_ROUNDS, X_COLUMNS, Curves, Seed, read_curves
 from hearsay.sweeps.analysis.frames import runs_in
 from hearsay.sweeps.analysis.labels import Renames
 from hearsay.sweeps.analysis.quantities import interval_note
@@ -17,7 +17,6 @@ from hearsay.sweeps.analysis.target import check_accuracy, costs_to, parse_targe
 from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.record import ToTarget
 from protocol.errors import BadInput, nearest
-from protocol.radio.analog_values import ERRORS
 
 SPREADS = {"std": "std", "seed": "half_width"}
 """For each value of `--band`, the column of the table that holds this spread."""
@@ -59,7 +58,7 @@ def read_means(
     frame = pd.DataFrame(rows)
     notes = [
         interval_note(frame["num_seeds"], band),
-        "means over all rounds" if found.y in ERRORS else "values at the end of each run",
+        "means over all rounds" if found.y in OVER_ROUNDS else "values at the end of each run",
     ]
     if score is not None:
         notes.append(f"costs until the score first reaches {score:g} are given only if all seeds reach it")

@@ -54,6 +54,7 @@ TO_TARGET = {
     "bytes_to_target": "bytes",
     "air_s_to_target": "simulated s",
     "joules_to_target": "J",
+    "tx_bytes_to_target": "radio bytes",
 }
 """Field of `Numbers` -> its unit."""
 
@@ -78,8 +79,8 @@ def costs_to_target(record: SweepRecord) -> dict[str, str]:
     """Return the entries of `TO_TARGET` that apply to a sweep; simulated costs need a simulated clock."""
     if record.target is None:
         return {}
-    measured = {one.name for one in measured_quantities(record)}
-    lacking = {f"{name}_to_target" for name in ("air_s", "joules") if name not in measured}
+    measured = {name for cell in record.cells for name in cell.estimates}
+    lacking = {f"{name}_to_target" for name in ("air_s", "joules", "tx_bytes") if name not in measured}
     return {name: unit for name, unit in TO_TARGET.items() if name not in lacking}
 
 

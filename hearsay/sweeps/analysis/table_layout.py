@@ -12,7 +12,13 @@ from hearsay.sweeps.points.grid import label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
 from protocol.experiment.files.explain import title_of
 
-COSTS = {"rounds": "Rounds", "bytes": "Sent (MB)", "air_s": "Time (s)", "joules": "Energy (J)"}
+COSTS = {
+    "rounds": "Rounds",
+    "bytes": "Sockets (MB)",
+    "tx_bytes": "Radio (MB)",
+    "air_s": "Time (s)",
+    "joules": "Energy (J)",
+}
 EMPTY = "\N{EN DASH}"
 MARK = "†"
 
@@ -37,7 +43,7 @@ class Layout:
 def lay_out(means: Means) -> Layout:
     """Return a table with a column for each value of x; with a target, each value has a row instead."""
     found = means.curves
-    quantity = column_heading(found.y)
+    quantity = column_heading(found.y, is_metric=found.is_metric)
     setting = heading(title_of(found.x))
     is_wide = bool(found.x) and means.target is None
     shows_seeds = is_wide and means.frame["num_seeds"].nunique() > 1
@@ -83,7 +89,7 @@ def _costs(cells: pd.DataFrame, spread: str) -> dict[str, list[str]]:
     columns = {"Reached": list(map(str, cells["num_reached"]))}
     for name, head in COSTS.items():
         cost = f"{name}_to_target"
-        unit = 1e6 if name == "bytes" else 1
+        unit = 1e6 if name.endswith("bytes") else 1
         if cells[cost].notna().any():
             columns[head] = _numbers(cells[cost] / unit, cells[f"{cost}_{spread}"] / unit)
     return columns

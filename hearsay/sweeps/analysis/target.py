@@ -8,6 +8,7 @@ from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.history.history import history
 from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Thinned
+from coordinator.results.log.totals import total_bytes
 from hearsay.sweeps.points.record import ToTarget
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -46,12 +47,15 @@ def costs_to(target: float, folder: Path) -> ToTarget | None:
     if num_rounds is None:
         return None
     num_bytes, air_s, joules = 0, 0.0, []
+    tx_bytes = []
     for event in run.events:
         if isinstance(event, Report) and event.round < num_rounds:
             num_bytes, air_s = num_bytes + event.bytes_sent, max(air_s, event.cost.air_s)
             joules.append(joules_of(event))
+            tx_bytes.append(event.cost.tx_bytes)
         elif isinstance(event, Thinned) and event.totals.last_round < num_rounds:
             num_bytes += event.totals.bytes_sent
             joules.append(joules_of(event.totals))
-    is_simulated = run.started.clock != "wall"
-    return ToTarget(num_rounds, num_bytes, *((air_s, fsum(joules)) if is_simulated else (None, None)))
+            tx_bytes.append(event.totals.tx_bytes)
+    simulated = (None, None) if run.started.clock == "wall" else (air_s, fsum(joules))
+    return ToTarget(num_rounds, num_bytes, *simulated, total_bytes(tx_bytes))

@@ -44,6 +44,7 @@ def charge_model(
     counters.packets_sent += sends * len(missing)
     if radio.config.kind == "ideal":
         counters.attempts += not sends
+        radio.ledger.tx_bits += sends * layout.num_bits
         return 0.0
     channel, data_s, acks_s = radio.links[neighbour], 0.0, 0.0
     delivery = radio.deliveries_there[neighbour] if sends else channel.delivery
@@ -69,6 +70,7 @@ def charge_model(
             data_s += access.frame_airtime_s(packets, modulation, side_bits=side_bits)
         acks_s += access.side_airtime_s(layout.num_packets)
         if sends:
+            radio.ledger.tx_bits += packets.num_bits
             counters.packets_resent += len(missing) * bool(attempt)
         else:
             counters.attempts += 1

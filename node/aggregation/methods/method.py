@@ -17,6 +17,7 @@ from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.wire.codecs.codec import Layout
+from protocol.wire.logged_values import Logged, log_values
 
 Message: TypeAlias = torch.Tensor | Mapping[int, torch.Tensor] | None
 """One tensor for all neighbours, one for each neighbour by its number, or nothing."""
@@ -44,6 +45,9 @@ class MessageSpec:
 
 class Surroundings(Protocol):
     """What the radio of a device tells a custom method. It is computed only if the method asks."""
+
+    method_log: Logged
+    """What the method has logged in this round."""
 
     def link_snrs_db(self, round_: int) -> Mapping[int, float]:
         """Return `GossipStep.snr_db`."""
@@ -77,6 +81,14 @@ class GossipStep:
     `decisions[step.device]["bits"]`. A server has those of all devices, and a client its own. In gossip a
     device also has those of its neighbours, unless the policy reads private values."""
     _surroundings: Surroundings | None = field(default=None, repr=False, compare=False)
+
+    def log(self, **values: float) -> None:
+        """For a custom method: add columns to this device's row of `Run.rounds`, with the mean of a round.
+
+        Args:
+            **values: A real number for each name.
+        """
+        log_values(self._surroundings.method_log if self._surroundings else {}, values, "step.log")
 
     @property
     def snr_db(self) -> Mapping[int, float]:

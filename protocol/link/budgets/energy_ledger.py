@@ -43,6 +43,8 @@ class Ledger:
     idle_j: float = 0.0
     side_information_j: float = 0.0
     """The part of its links' energy that went to the norms of analog frames."""
+    tx_bits: int = 0
+    """Bits of the packets that it has transmitted, without headers and ACKs; a broadcast counts once."""
     _entries: dict[int, list[LinkAccount]] = field(default_factory=dict)
     _links_j: list[float] = field(default_factory=list)
     """Joules of all entries."""

@@ -186,6 +186,10 @@ class LinkReport(Message, LinkCounts):
     already in a later round. `dead`: the neighbour is dead."""
     stale_rounds: NonNegativeInt = 0
     """Age in rounds of the frame that was mixed (`aggregation.staleness_rounds`)."""
+    sinr_sum: float = 0.0
+    """Sum of the linear SINRs with which digital transmissions of the neighbour arrived."""
+    num_sinrs: NonNegativeInt = 0
+    """Their number; 0 on a link that is free or has no SINR, and in logs before format 9."""
 
 
 class RoundCost(Message):
@@ -202,6 +206,8 @@ class RoundCost(Message):
     """Energy at idle power, which is drawn all the time; computing, sending and receiving are added to it."""
     side_information_j: float = 0.0
     """The part of its links' energy that went to the norms of analog frames."""
+    tx_bytes: NonNegativeInt | None = None
+    """Bytes of the packets that it has transmitted; None with an analog radio, and before format 9."""
 
 
 class Stages(Message):
@@ -293,6 +299,10 @@ class Report(Message):
     """The values that the policy added to its decision, by device; a server reports those of all."""
     analog_values: dict[str, float] = Field(default_factory=dict)
     """The aggregation error of its analog sums (analog_values.py), and what its transceiver has logged."""
+    channel_values: dict[str, float] = Field(default_factory=dict)
+    """What a channel function has logged; it is the same on all devices that call it."""
+    method_values: dict[str, float] = Field(default_factory=dict)
+    """What its custom method has logged."""
     sent_sizes: SentSizes | None = None
     """Only with free side information, or with messages of variable length."""
     charge: Charge | None = None
