@@ -2,11 +2,12 @@
 
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
+from dataclasses import dataclass, field
 from itertools import combinations
 from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
 import numpy as np
 import torch
@@ -27,6 +28,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.experiment.sized import with_shapes
 from protocol.policy.limits import Limits
+from protocol.radio.logged_values import Logged
 from protocol.wire.codecs.codec import Layout
 
 Links: TypeAlias = Iterable[tuple[int, int]]
@@ -76,11 +78,13 @@ def check_contract(
     assert torch.equal(after, again), "a resumed run differs; return its whole state from state_dict"
 
 
-class _Surroundings(NamedTuple):
+@dataclass
+class _Surroundings:
     """Made-up positions, and SNRs from 0 to 30 dB that change with the round."""
 
     device: int
     neighbours: Iterable[int]
+    method_log: Logged = field(default_factory=dict)
 
     def link_snrs_db(self, round_: int) -> dict[int, float]:
         return {
@@ -170,7 +174,7 @@ class _Trial:
                 arrived.record_length(other, len(sent))
                 arrived.record_delivery(other, intact)
         common = own if isinstance(own, torch.Tensor) else placeholder(x, layout.num_values)
-        method.update_(x, Answers(padded(common, x, layout.num_values), arrived), step)
+        method.update_(x, Answers(padded(common, x, layout.num_values), arrived, step.round), step)
 
 
 def _part_for(device: int, message: Message) -> torch.Tensor | None:

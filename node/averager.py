@@ -209,6 +209,8 @@ class Averager:
         if self.radio.wall_time:
             has_trained = bool(learned.trained and learned.trained.local_steps)
             self.radio.charge_wall_time(self.planner.cpu_hz(round_), is_idle=not has_trained)
+        if self.radio.choice:  # not before the steps, since a script may repeat those after a resume
+            self.radio.charge_extra(self.radio.choice)
         self._tell_policy(learned)
         self._tell_method(learned)
         call = RESYNC_CALL if self.resync else ROUND_CALL if self.secure else 0

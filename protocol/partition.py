@@ -202,7 +202,7 @@ def _own(
         raise BadInput(f"{where}: assigns a sample to two devices; assign each sample at most once")
     least = min(map(len, parts))
     if least < data.min_samples_per_device:
-        hint = "; for a server without data, set aggregation.server_trains = false"
+        hint = "; for a device without data, set aggregation.server_trains = false or aggregation.relays"
         raise _SmallDevice(
             f"{where}: gives a device {least} samples, below data.min_samples_per_device = "
             f"{data.min_samples_per_device}{'' if num_empty or len(parts[0]) else hint}"

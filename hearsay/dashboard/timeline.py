@@ -87,7 +87,7 @@ class Timeline:
     def add(self, report: Report, wall_s: float) -> None:
         """Add a report; wall_s: host seconds of all rounds of its device so far."""
         device, round_, cost, pairs = report.device, report.round, report.cost, self._pairs
-        joules = cost.compute_j + cost.idle_j
+        joules = cost.compute_j + cost.idle_j + cost.extra_j
         for other, link in report.links.items():
             joules += link.tx_j + link.rx_j
             if link.packets_sent or link.attempts or link.missing or link.tx_air_s or link.packets_lost:

@@ -1,4 +1,4 @@
-"""In which rounds a device evaluates: in all, unless there is a server."""
+"""In which rounds a device evaluates: in all, unless it is a relay or there is a server."""
 
 from dataclasses import dataclass
 
@@ -23,6 +23,8 @@ class Duties:
         the start of a round, unless they sit that round out. With a wall-clock deadline, those without it
         sit the next round out. A final average gives it to all of them.
         """
+        if self.device < self.experiment.aggregation.num_relays:
+            return False
         if not (num_servers := self.experiment.aggregation.num_servers) or self.device < num_servers:
             return True
         if is_last and self.experiment.has_final_average:

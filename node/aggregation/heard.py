@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from typing import NamedTuple, Self
 
 import torch
 from torch.nn.functional import pad
@@ -13,6 +14,19 @@ from node.radio.buckets import Bucket, resized
 from node.radio.packets import spread
 from protocol.link.bit_errors import Mask
 from protocol.wire.codecs.codec import Layout, Selection
+
+
+class Age(NamedTuple):
+    """The round in which a message was sent, and its age in rounds and in simulated seconds."""
+
+    round: int
+    rounds: int = 0
+    seconds: float = 0.0
+
+    @classmethod
+    def of(cls, sent_round: int, sent_air_s: float, *, round_: int, air_s: float) -> Self:
+        """Return the age of a message at a receiver, whose round may be behind that of the sender."""
+        return cls(sent_round, max(round_ - sent_round, 0), max(air_s - sent_air_s, 0.0))
 
 
 @dataclass(frozen=True)
@@ -30,6 +44,12 @@ class Heard:
     layout: Layout
     received_length: int | None = None
     delivered_length: int | None = None
+    round: int = 0
+    """The round in which the neighbour has sent it. An asynchronous one may be ahead of this device."""
+    age_rounds: int = 0
+    """The rounds by which it is behind this device, at least 0; with FedBuff, its staleness."""
+    age_s: float = 0.0
+    """The simulated seconds since its transmission began. Both ages are 0 in synchronous rounds."""
 
     @property
     def length(self) -> int:
@@ -65,6 +85,8 @@ class _Message(WeightedSum):
     length: int | None = None
     """The values that the neighbour has sent; None if messages have one length."""
     delivered_length: int | None = None
+    age: Age | None = None
+    """None in synchronous rounds."""
 
     def add_whole_(self, xj: torch.Tensor, weight: float) -> None:
         super().add_whole_(xj, 1.0)
@@ -107,16 +129,20 @@ class NeighbourMessages(WeightedSum):
         """Return the accumulator of a neighbour's packets."""
         return self._of[device]
 
+    def record_age(self, device: int, age: Age) -> None:
+        """Note how old the message of a neighbour is."""
+        self._of[device].age = age
+
     def record_delivery(self, device: int, packets: Mask | None) -> None:
         """Note which packets of this device count at a neighbour; None: unknown."""
         self._of[device].delivered = packets
 
-    def heard(self, own: torch.Tensor) -> list[Heard]:
+    def heard(self, own: torch.Tensor, round_: int = 0) -> list[Heard]:
         """Return the neighbours with which a packet was exchanged; own: the values for missing packets."""
         found = []
         for device, one in self._of.items():
             values = one.s.view(own.shape)
-            heard = self._heard(device, values)
+            heard = self._heard(device, values, round_)
             if heard.received_packets.any() or (one.delivered is not None and one.delivered.any()):
                 if one.length is not None or not heard.received_packets.all():
                     torch.where(heard.received, values, own, out=values)
@@ -138,10 +164,10 @@ class NeighbourMessages(WeightedSum):
         self._add_up_()
         super().mix_(x, xhat, step)
 
-    def _heard(self, device: int, values: torch.Tensor) -> Heard:
+    def _heard(self, device: int, values: torch.Tensor, round_: int = 0) -> Heard:
         one = self._of[device]
-        lengths = (one.length, one.delivered_length)
-        return Heard(device, self._weights[device], values, one.m > 0, one.delivered, self._layout, *lengths)
+        details = (one.length, one.delivered_length, *(one.age or Age(round_)))
+        return Heard(device, self._weights[device], values, one.m > 0, one.delivered, self._layout, *details)
 
     def _add_up_(self) -> None:
         super().clear_()

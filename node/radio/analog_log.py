@@ -12,7 +12,7 @@ import torch
 from node.host.processor import bring
 from protocol.arrays import Bools
 from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
-from protocol.wire.logged_values import means_of
+from protocol.radio.logged_values import means_of
 
 _TILE = 1 << 16
 """Values that are compared at a time, so that a large model needs no further copies."""

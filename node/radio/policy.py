@@ -188,6 +188,8 @@ class GossipDecision(NamedTuple):
     choice: Choice
     decided: Decided | None
     """None if private values or batteries decide, so that a device knows only its own choice."""
+    delay_s: float
+    """Without `decided`: the time by which the extra time of some devices postpones the slots."""
 
 
 class GossipPolicy:
@@ -244,7 +246,8 @@ class GossipPolicy:
         decided = None if self._policy.is_private else self._decided(links, found)
         if self._experiment.radio.senses_power:
             decided = self._with_powers(decided, found)
-        return GossipDecision(links, choice, decided)
+        delay_s = 0.0 if decided else (self._training_s + found.extra_s).max() - self._training_s.max()
+        return GossipDecision(links, choice, decided, float(delay_s))
 
     def _with_powers(self, decided: Decided | None, found: Decisions) -> Decided | None:
         """Add the chosen powers for a contention, or warn that they are not known."""
@@ -268,7 +271,14 @@ class GossipPolicy:
         """Return what a common decision means for the slots; the same object while it does not change."""
         key = b"".join(
             one.tobytes()
-            for one in (found.sends, found.band_share, found.bits, found.local_steps, found.cpu_hz)
+            for one in (
+                found.sends,
+                found.band_share,
+                found.bits,
+                found.local_steps,
+                found.cpu_hz,
+                found.extra_s,
+            )
         )
         if self._newest and self._newest[0] is links and self._newest[1] == key:
             return self._newest[2]
@@ -279,7 +289,7 @@ class GossipPolicy:
         bands = found.band_share[senders] / limits.min_band_share
         bits = np.where(found.bits < limits.max_bits, found.bits, FULL_BITS)[senders]
         fastest_s = np.minimum(found.local_steps * self._step_s, self._training_s)
-        longest_s = float((fastest_s * (limits.max_cpu_hz / found.cpu_hz)).max())
+        longest_s = float((fastest_s * (limits.max_cpu_hz / found.cpu_hz) + found.extra_s).max())
         formats = frozenset(zip(bands.tolist(), bits.tolist(), strict=True))
         self._newest = links, key, Decided(used, longest_s, formats)
         return self._newest[2]

@@ -43,6 +43,7 @@ from protocol.link.received_power import Measurements, received_power
 from protocol.policy.state import Private
 from protocol.radio.custom_path_loss import link_arguments
 from protocol.radio.hardware import hardware
+from protocol.radio.logged_values import Logged
 from protocol.radio.mobility import with_heights
 from protocol.radio.modulation import permitted
 from protocol.radio.packet_errors import PacketErrorTable
@@ -51,7 +52,6 @@ from protocol.topology.places import Places
 from protocol.topology.topology import Topology
 from protocol.wire.choice import UNTUNED, Choice, Tuning
 from protocol.wire.codecs.codec import Layout
-from protocol.wire.logged_values import Logged
 from protocol.wire.messages.from_coordinator import Start
 from protocol.wire.sent_sizes import SentSizes
 
@@ -181,8 +181,8 @@ class RadioState:
         """Whether devices still have to tell their neighbours if they take part in this round."""
         self.announcing_s = 0.0
         self._entered: Links | None = None
-        self._planned: tuple[int, Links, Decided | None] | None = None
-        """On a changing graph, the round, links and decision from which the current slots follow."""
+        self._planned: tuple[int, Links, Decided | None, float] | None = None
+        """On a changing graph, the round, links, decision and delay from which the current slots follow."""
         self.air_s = 0.0
         """This device's simulated clock [s]."""
         self.overlap = (0.0, 0)
@@ -292,12 +292,12 @@ class RadioState:
         for missed in self.channel.missed_rounds(round_) if self.channel else ():
             self.enter_round(missed)
         if self._gossip_policy is None:
-            links, decided = self._upcoming.at(round_), None
+            links, decided, delay_s = self._upcoming.at(round_), None, 0.0
         else:
-            links, self.choice, decided = self._gossip_policy.decide(round_, self.private)
+            links, self.choice, decided, delay_s = self._gossip_policy.decide(round_, self.private)
             self.announces = decided is None and not self.config.contends
-        self._planned = round_, links, decided
-        found = self._rounds.of(round_, links, self.air_s, decided)
+        self._planned = round_, links, decided, delay_s
+        found = self._rounds.of(round_, links, self.air_s + delay_s, decided)
         access, slots, self._round_end_air_s, self.medium, self.announcing_s = found
         links = decided.links if decided else links
         if self.channel:
@@ -332,8 +332,10 @@ class RadioState:
     def postpone_slots(self) -> None:
         """Let the round of a changing graph that was entered begin at the present simulated time."""
         if self._planned:
-            round_, links, decided = self._planned
-            access, _, self._round_end_air_s, *_ = self._rounds.of(round_, links, self.air_s, decided)
+            round_, links, decided, delay_s = self._planned
+            access, _, self._round_end_air_s, *_ = self._rounds.of(
+                round_, links, self.air_s + delay_s, decided
+            )
             self.grid = replace(self.grid, access=access)
 
     def drop_links(self, partners: Collection[int]) -> MixingRow:
@@ -389,6 +391,13 @@ class RadioState:
             share = min(1.0, num_steps / trained.local_steps)
             end_air_s = max(self.air_s, end_air_s - min(exchange_air_s, share * (end_air_s - self.air_s)))
         self.advance_clock(end_air_s)
+
+    def charge_extra(self, choice: Choice) -> None:
+        """Charge the time and the energy that the policy has added to this round."""
+        if self._keeps_time:
+            self.ledger.extra_air_s += choice.extra_s
+            self.ledger.extra_j += choice.extra_j
+            self.advance_clock(self.air_s + choice.extra_s)
 
     def charge_wall_time(self, cpu_hz: float | None = None, *, is_idle: bool = False) -> None:
         """With `device.compute = "wall"`, charge the time since the last call or exchange as computing."""

@@ -21,8 +21,8 @@ from protocol.link.quality import Quality, interference_matters, interference_re
 from protocol.link.received_power import Measurements, ReceivedPower, received_power
 from protocol.radio.hardware import fleet
 from protocol.radio.link_budget import noise_dbm
+from protocol.radio.logged_values import Logged
 from protocol.topology.links import Links
-from protocol.wire.logged_values import Logged
 from protocol.wire.messages.from_coordinator import Start
 
 

@@ -48,6 +48,8 @@ class Tally(NamedTuple):
             slot_wait_air_s=ledger.slot_wait_air_s,
             compute_j=ledger.compute_j,
             idle_j=ledger.idle_j,
+            extra_air_s=ledger.extra_air_s,
+            extra_j=ledger.extra_j,
             side_information_j=ledger.side_information_j,
             tx_bytes=-(-ledger.tx_bits // 8) if self.has_bytes else None,
         )

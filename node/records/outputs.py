@@ -27,8 +27,8 @@ from protocol.components.loader import locate_error
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import say, take_warnings, warn
 from protocol.host.storage.run_files import SAMPLE, parameters_file
+from protocol.radio.logged_values import means_of
 from protocol.random_streams import Purpose, stream
-from protocol.wire.logged_values import means_of
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import Calibration, Charge, Report, Stages, consensus_sample_size
 from protocol.wire.training_metrics import IN_TRAINING

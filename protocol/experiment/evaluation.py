@@ -34,9 +34,10 @@ def next_evaluation(experiment: Experiment, round_: int) -> int:
 
 
 def honest_devices(experiment: Experiment) -> list[int]:
-    """Return the devices that do not attack."""
+    """Return the devices that count in scores: all but attackers and relays."""
     attacking = attackers(experiment)
-    return [device for device in range(experiment.devices) if device not in attacking]
+    devices = range(experiment.aggregation.num_relays, experiment.devices)
+    return [device for device in devices if device not in attacking]
 
 
 def is_evaluated_throughout(experiment: Experiment, device: int) -> bool:

@@ -13,8 +13,8 @@ from protocol.arrays import Bools, Floats, Ints
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.radio.link_budget import noise_dbm
+from protocol.radio.logged_values import Logged, log_values
 from protocol.random_streams import Purpose, stream
-from protocol.wire.logged_values import Logged, log_values
 
 _LIMITS = {"sinr_db": (-inf, inf), "ber": (0.0, 0.5), "packet_loss": (0.0, 1.0)}
 _MAX_SINR_DB = 300.0

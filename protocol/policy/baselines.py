@@ -1,7 +1,8 @@
 """The usual scheduling policies, and channel inversion. They read the same `RoundState` as a custom policy.
 
 Each ranks links and takes the devices at their ends, up to `state.num_chosen`. With a server these links are
-the uplinks. In gossip a device is of no use without a partner, so it is always chosen with one.
+the uplinks. In gossip a device is of no use without a partner, so it is always chosen with one. Relays
+always send, and do not count.
 """
 
 from collections.abc import Callable
@@ -68,6 +69,7 @@ def _ends_of_best(state: RoundState, scores: Floats, *, breaks_ties_at_random: b
     """Return which devices are chosen; scores: by sender and receiver, the highest first."""
     sends, room = np.zeros(state.num_devices, dtype=np.bool_), state.num_chosen
     if state.server is None:
+        sends[: state.num_relays] = True
         a, b = np.nonzero(np.triu(state.links | state.links.T))
         of_links, room = np.fmin(scores[a, b], scores[b, a]), max(room, 2)
     else:

@@ -78,6 +78,12 @@ class Decider:
             found = self._call(state, self._memory, device)
             if device is not None and self.is_private:
                 self._check_independent(found, others, device)
+            if device is not None and self.is_private and found.extra_s[device]:
+                raise InvalidDecision(
+                    f"device {device}: extra_s = {found.extra_s[device]:g}, but the policy reads private "
+                    "values, so the others cannot know how long the round lasts; read only public ones, or "
+                    "use a server"
+                )
             if trial is not None and not all(map(np.array_equal, trial, found)):
                 raise InvalidDecision(
                     "two calls with the same state decide differently; draw from state.rng, and keep values "

@@ -8,12 +8,14 @@ import numpy as np
 import numpy.typing as npt
 
 from protocol.arrays import Bools, Floats, Int64s
+from protocol.experiment.participation import SERVER
 from protocol.policy.limits import MIN_TX_POWER_DBM, Limits
-from protocol.wire.choice import MAX_NAME_BYTES, MAX_VALUES, Choice
+from protocol.wire.choice import BASIC_FIELDS, MAX_NAME_BYTES, MAX_VALUES, Choice
 
 _Limit: TypeAlias = float | Floats | Int64s | Bools
 TOLERANCE = 1e-9
 """Rounding may carry a computed value this far beyond its limit."""
+_MAX_EXTRA = 1e12
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -40,6 +42,11 @@ class Decision:
     values: Mapping[str, npt.ArrayLike] | None = None
     """Up to 16 named values of the policy's own. Each becomes a column of `Run.rounds`, and a custom
     method finds it in `GossipStep.decisions`."""
+    extra_s: npt.ArrayLike | None = None
+    """Simulated seconds that a device spends before it sends, as for sensing or flying. In gossip, they need
+    a policy that reads no private value."""
+    extra_j: npt.ArrayLike | None = None
+    """Joules that it spends on that. Both costs apply to a server, and to devices that train or send."""
 
 
 class Decisions(NamedTuple):
@@ -52,16 +59,17 @@ class Decisions(NamedTuple):
     bits: Int64s
     local_steps: Int64s
     cpu_hz: Floats
+    extra_s: Floats
+    extra_j: Floats
 
     def of(self, device: int) -> Choice:
         """Return the choice of one device."""
         return Choice(*(values[device].item() for values in self))
 
     def resting(self, rests: Bools) -> "Decisions":
-        """Return the decisions if some devices neither train nor send."""
-        return self._replace(
-            trains=self.trains & ~rests, sends=self.sends & ~rests, local_steps=self.local_steps * ~rests
-        )
+        """Return the decisions if some devices neither train nor send, and so have no extra costs."""
+        names = ("trains", "sends", "local_steps", "extra_s", "extra_j")
+        return self._replace(**{name: getattr(self, name) * ~rests for name in names})
 
 
 class InvalidDecision(ValueError):
@@ -101,6 +109,9 @@ def complete(decision: Decision, limits: Limits, *, has_server: bool, only: int 
 
     sends = read("sends", counted, 1, 0, 1).astype(np.bool_)
     trains = read("trains", counted, sends if has_server else 1, 0, 1).astype(np.bool_)
+    pays = (trains | sends) & counted
+    pays[SERVER] |= has_server
+    trains[: limits.num_relays] = False
     sending, power_dbm, steps = sends & counted, limits.max_tx_power_dbm, limits.max_local_steps
     num_steps = read("local_steps", trains & counted, steps, 0, steps).astype(np.int64) * trains
     return Decisions(
@@ -111,6 +122,8 @@ def complete(decision: Decision, limits: Limits, *, has_server: bool, only: int 
         read("bits", sending, limits.max_bits, 1, limits.max_bits).astype(np.int64),
         num_steps,
         read("cpu_hz", (num_steps > 0) & counted, limits.max_cpu_hz, 1, limits.max_cpu_hz),
+        read("extra_s", pays, 0, 0, _MAX_EXTRA),
+        read("extra_j", pays, 0, 0, _MAX_EXTRA),
     )
 
 
@@ -120,7 +133,7 @@ def custom_values(decision: Decision, num_devices: int) -> dict[str, Floats]:
     if not isinstance(given, Mapping) or len(given) > MAX_VALUES:
         raise InvalidDecision(f"values: expected a dict of at most {MAX_VALUES} names with their numbers")
     for name, numbers in given.items():
-        if not (isinstance(name, str) and 0 < len(name.encode()) <= MAX_NAME_BYTES) or name in Choice._fields:
+        if not (isinstance(name, str) and 0 < len(name.encode()) <= MAX_NAME_BYTES) or name in BASIC_FIELDS:
             raise InvalidDecision(
                 f"values has the name {name!r}; expected 1 to {MAX_NAME_BYTES} characters, and no field of a "
                 "decision"

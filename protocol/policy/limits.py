@@ -27,6 +27,7 @@ class Limits:
     max_bits: int
     is_band_shared: bool
     """Whether devices that send at the same time divide the band."""
+    num_relays: int
     fixed: dict[str, str]
     """The fields of a decision that must keep their default, each with the reason."""
 
@@ -45,6 +46,7 @@ class Limits:
             min_band_share=bandwidth_hz / radio.bandwidth_hz if isfinite(bandwidth_hz) else 1.0,
             max_bits=codec.bits if "bits" in codec.spec.settings else codec.spec.bits,
             is_band_shared=radio.kind == "digital" and shares_band(radio),
+            num_relays=experiment.aggregation.num_relays,
             fixed=_fixed_fields(experiment),
         )
 

@@ -101,7 +101,7 @@ class RoundEnergy:
         return total_j
 
     def _computing(self, decided: Decisions, num_links: Ints) -> tuple[Floats, Floats]:
-        """Return the joules and the seconds of each device's local steps and compression."""
+        """Return the joules and the seconds of each device's local steps, compression and extra costs."""
         experiment = self._experiment
         samples = experiment.training.batch_size * experiment.training.gradients_per_step
         joules = np.zeros(experiment.devices)
@@ -117,7 +117,7 @@ class RoundEnergy:
             top_speed = 1.0 if has_budget else speed
             joules[device] = own.compute_j(top_speed**2 * cycles + coding)
             seconds[device] = own.compute_air_s(cycles / speed + coding)
-        return joules, seconds
+        return joules + decided.extra_j, seconds + decided.extra_s
 
     def _frames(
         self, round_: int, frames: Frames, links: Bools, decided: Decisions, is_known: Bools

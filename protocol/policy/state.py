@@ -102,11 +102,20 @@ class RoundState:
 
     @cached_property
     def available(self) -> Bools:
-        """Which devices can be chosen: those with a link in this round, and a server only if it trains."""
+        """Which devices can be chosen: those with data and, except for a server, a link in this round."""
+        return _read_only(self._is_linked & (np.arange(self.num_devices) >= self.num_relays))
+
+    @property
+    def num_relays(self) -> int:
+        """`aggregation.relays`. These first devices are not `available`, but must send to be of use."""
+        return self._experiment.aggregation.num_relays
+
+    @cached_property
+    def _is_linked(self) -> Bools:
         found: Bools = np.count_nonzero(self.links | self.links.T, axis=1) > 0
         if self.server is not None:
             found[self.server] = self._experiment.aggregation.server_trains
-        return _read_only(found)
+        return found
 
     @cached_property
     def link_snr_db(self) -> Floats:
@@ -125,7 +134,7 @@ class RoundState:
     def snr_db(self) -> Floats:
         """`link_snr_db` of each device's uplink, or in gossip of its weakest link.
 
-        It is infinity for a server that trains, and minus infinity for a device that is not `available`.
+        It is infinity for a server that trains, and minus infinity for any other device without such a link.
         """
         return self._of_devices(self.link_snr_db, -inf, inf)
 
@@ -247,7 +256,7 @@ class RoundState:
     def _of_each(self, given: npt.ArrayLike | None, default: float | Floats) -> Floats:
         """Return a number for each device; formulas of the SNR are not finite for unavailable ones."""
         found = np.full(self.num_devices, nan if given is None else given, dtype=np.float64)
-        return np.where(self.available & np.isfinite(found), found, default)
+        return np.where(self._is_linked & np.isfinite(found), found, default)
 
     def _of_step(self, of_full_batch: list[float]) -> Floats:
         training = self._experiment.training

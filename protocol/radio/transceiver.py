@@ -12,8 +12,8 @@ from protocol.arrays import Float32s, Floats, Ints
 from protocol.experiment.sections.radio import Analog
 from protocol.radio.analog import Signal, truncated_inversion
 from protocol.radio.analog_values import BUILT_IN
+from protocol.radio.logged_values import log_values
 from protocol.theory.fading_distributions import Complexes
-from protocol.wire.logged_values import log_values
 
 
 class InvalidEstimate(ValueError):

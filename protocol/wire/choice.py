@@ -6,7 +6,7 @@ from struct import Struct
 from typing import NamedTuple
 
 MAX_VALUES, MAX_NAME_BYTES = 16, 32
-"""Limits of the values that a policy adds to its decision, or that a component logs in a round."""
+"""Limits of the values that a policy adds to its decision."""
 _ENTRY = Struct(f"<{MAX_NAME_BYTES}sd")
 VALUES_BYTES = MAX_VALUES * _ENTRY.size
 FULL_BITS = 32
@@ -28,10 +28,17 @@ class Choice(NamedTuple):
     """0 if the device does not train."""
     cpu_hz: float | None = None
     """Processor frequency of the local steps; None in logs before format 5."""
+    extra_s: float = 0.0
+    extra_j: float = 0.0
+    """The time and the energy that the policy adds to the round, as for sensing or flying."""
 
     def resting(self) -> "Choice":
-        """Return the choice if the device neither trains nor sends."""
-        return self._replace(trains=False, sends=False, local_steps=0)
+        """Return the choice if the device neither trains nor sends, and so has no extra costs."""
+        return self._replace(trains=False, sends=False, local_steps=0, extra_s=0.0, extra_j=0.0)
+
+
+BASIC_FIELDS = Choice._fields[: Choice._fields.index("extra_s")]
+"""The fields that every schedule carries, and whose names a policy's own values cannot have."""
 
 
 def pack_values(values: Mapping[str, float]) -> bytes:

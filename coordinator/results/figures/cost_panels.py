@@ -17,7 +17,7 @@ from coordinator.results.figures.drawing import (
     note_aside,
     stack_per_device,
 )
-from coordinator.results.history.energy_totals import by_device, by_link
+from coordinator.results.history.energy_totals import by_device, by_link, has_extra_costs
 from coordinator.results.history.history import History
 from protocol.arrays import Floats
 
@@ -27,8 +27,15 @@ TIME_COLOURS = {
     "sending": SENDING,
     "receiving, waiting": WAITING,
     "waiting": WAITING,
+    "policy": PALE,
 }
-ENERGY_COLOURS = {"computing": COMPUTING, "sending": SENDING, "receiving": RECEIVING, "idling": WAITING}
+ENERGY_COLOURS = {
+    "computing": COMPUTING,
+    "sending": SENDING,
+    "receiving": RECEIVING,
+    "idling": WAITING,
+    "policy": PALE,
+}
 MAX_NAMED_LINKS = 32
 
 
@@ -51,6 +58,8 @@ def draw_simulated_time(axes: Axes, run: History) -> None:
         "slot wait": np.array([device.slot_wait_air_s for device in run.devices]),
         "sending": np.array([fsum(k.tx_air_s for k in device.links.values()) for device in run.devices]),
     }
+    if has_extra_costs(run.devices):
+        spent["policy"] = np.array([device.extra_air_s for device in run.devices])
     busy = sum(spent.values(), np.zeros(run.num_devices))
     # A device that sends on several links at once can be busy for longer than its clock has run.
     spent["waiting" if run.started.radio == "ideal" else "receiving, waiting"] = np.maximum(clocks - busy, 0)
@@ -67,6 +76,8 @@ def draw_energy(axes: Axes, run: History) -> None:
         "receiving": np.array([j.rx for j in joules]),
         "idling": np.array([j.idle for j in joules]),
     }
+    if has_extra_costs(run.devices):
+        layers["policy"] = np.array([j.extra for j in joules])
     total = sum(j.total for j in joules)
     note_aside(axes, f"whole run, {total:.4g} J in total", PALE)
     stack_per_device(axes, layers, ENERGY_COLOURS)

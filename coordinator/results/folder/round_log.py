@@ -19,7 +19,8 @@ class RoundLog:
     def __init__(self, run: History, note: Callable[[Event, bytes | None], None]) -> None:
         self._run = run
         self._note = note
-        self._meter = ConsensusMeter(run.num_devices, run.started.num_parameters, run.started.attackers)
+        unscored = {*run.started.attackers, *range(run.started.num_relays)}
+        self._meter = ConsensusMeter(run.num_devices, run.started.num_parameters, unscored)
         for device in run.gone | run.finished.keys():
             self._meter.lose(device)
 

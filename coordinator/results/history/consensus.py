@@ -21,9 +21,9 @@ from protocol.host.storage.run_files import NOT_SHARED
 class ConsensusMeter:
     """Collects the samples of each round until all devices that are left have reported it."""
 
-    def __init__(self, num_devices: int, num_values: int, attackers: Collection[int] = ()) -> None:
-        """attackers: devices whose reports are awaited, but whose samples do not count."""
-        self._attackers = attackers
+    def __init__(self, num_devices: int, num_values: int, unscored: Collection[int] = ()) -> None:
+        """unscored: attackers and relays, whose reports are awaited, but whose samples do not count."""
+        self._unscored = unscored
         self._living = set(range(num_devices))
         self.num_values = num_values
         self._samples: dict[int, dict[int, Float32s]] = {}
@@ -58,7 +58,7 @@ class ConsensusMeter:
             if not self._awaited[round_]:
                 samples = self._samples.pop(round_)
                 del self._awaited[round_]
-                honest = [samples[device] for device in sorted(samples) if device not in self._attackers]
+                honest = [samples[device] for device in sorted(samples) if device not in self._unscored]
                 done.append((round_, self._distance(honest) if honest else nan, len(honest)))
         return done
 

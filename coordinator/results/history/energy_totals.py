@@ -19,18 +19,25 @@ class Joules:
     tx: float
     rx: float
     idle: float
+    extra: float = 0.0
+    """What a policy has added."""
 
     @property
     def total(self) -> float:
-        """Return the sum of all four."""
-        return fsum((self.compute, self.tx, self.rx, self.idle))
+        """Return the sum of all uses."""
+        return fsum((self.compute, self.tx, self.rx, self.idle, self.extra))
 
 
 def joules_of(rounds: Report | DeviceTotals) -> float:
     """Return the energy that one device used in one round, or in several."""
     cost = rounds.cost if isinstance(rounds, Report) else rounds
     links = [joules for link in rounds.links.values() for joules in (link.tx_j, link.rx_j)]
-    return fsum((cost.compute_j, cost.idle_j, *links))
+    return fsum((cost.compute_j, cost.idle_j, cost.extra_j, *links))
+
+
+def has_extra_costs(devices: Sequence[DeviceTotals]) -> bool:
+    """Say whether a policy has added time or energy to any round."""
+    return any(device.extra_air_s or device.extra_j for device in devices)
 
 
 def by_device(devices: Sequence[DeviceTotals]) -> list[Joules]:
@@ -41,6 +48,7 @@ def by_device(devices: Sequence[DeviceTotals]) -> list[Joules]:
             tx=fsum(link.tx_j for link in device.links.values()),
             rx=fsum(link.rx_j for link in device.links.values()),
             idle=device.idle_j,
+            extra=device.extra_j,
         )
         for device in devices
     ]

@@ -11,7 +11,7 @@ from math import fsum, log10, nan
 
 import pandas as pd
 
-from coordinator.results.history.energy_totals import by_device, joules_of
+from coordinator.results.history.energy_totals import by_device, has_extra_costs, joules_of
 from coordinator.results.history.history import MEAN_MODEL, History
 from coordinator.results.history.real_traffic import real_traffic
 from coordinator.results.log.choice_totals import ChoiceTotals
@@ -59,7 +59,7 @@ def rounds(run: History) -> pd.DataFrame:
     analog: dict[tuple[int, int], dict[str, float]] = {}
     charges: dict[tuple[int, int], dict[str, float]] = {}
     of_mean: dict[int, dict[str, float]] = {}
-    on_air = _OnAir()
+    on_air = _OnAir(run)
     for event in run.events:
         if isinstance(event, MeanEvaluated):
             of_mean[event.round] = event.metrics
@@ -113,7 +113,8 @@ def rounds(run: History) -> pd.DataFrame:
 class _OnAir:
     """Collects the last columns of `rounds`. Earlier ones, such as a policy's values, keep their names."""
 
-    def __init__(self) -> None:
+    def __init__(self, run: History) -> None:
+        self._has_extra_costs = has_extra_costs(run.devices)
         self._costs: dict[tuple[int, int], dict[str, float]] = {}
         self._arrived = defaultdict[tuple[int, int], tuple[float, int]](lambda: (0.0, 0))
         """The sum and the number of SINRs, by sender and round."""
@@ -123,6 +124,8 @@ class _OnAir:
     def add(self, report: Report) -> None:
         row = report.device, report.round
         self._costs[row] = {"tx_bytes": _or_nan(report.cost.tx_bytes)}
+        if self._has_extra_costs:
+            self._costs[row] |= {"extra_s": report.cost.extra_air_s, "extra_j": report.cost.extra_j}
         for sender, link in report.links.items():
             if link.num_sinrs:
                 total, count = self._arrived[sender, report.round]
@@ -233,6 +236,11 @@ def devices(run: History) -> pd.DataFrame:
     if traffic := real_traffic(run):
         table = table.merge(pd.DataFrame([one.model_dump() for one in traffic.devices]), on="device")
     table = _joined(table, [{"tx_bytes": _or_nan(totals.tx_bytes)} for totals in run.devices], "radio_")
+    if has_extra_costs(run.devices):
+        extra = [
+            {"extra_air_s": totals.extra_air_s, "joules_extra": totals.extra_j} for totals in run.devices
+        ]
+        table = _joined(table, extra, "policy_")
     return _simulated(run, table, ("air_s", *JOULES))
 
 

@@ -298,8 +298,9 @@ class History(Attendance):
         return [device for device in survivors if device not in gone] or survivors
 
     def honest(self, devices: Iterable[int]) -> list[int]:
-        """Return those of some devices that do not attack: only they count in scores and losses."""
-        return [device for device in devices if device not in self.started.attackers]
+        """Return those of some devices that count in scores and losses: all but attackers and relays."""
+        started = self.started
+        return [one for one in devices if one >= started.num_relays and one not in started.attackers]
 
     @property
     def metrics(self) -> list[str]:

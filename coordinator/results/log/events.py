@@ -59,6 +59,8 @@ class Started(Message):
     warnings: tuple[str, ...] = ()
     attackers: dict[int, str] = Field(default_factory=dict)
     """Device -> the kind of its attack."""
+    num_relays: NonNegativeInt = 0
+    """The first devices, which have no data (`aggregation.relays`)."""
     radio: Literal["ideal", "digital", "analog"] = "digital"
     """Kind of radio."""
     clock: Literal["virtual", "paced", "wall"] = "virtual"

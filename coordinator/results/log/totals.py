@@ -140,6 +140,8 @@ class DeviceTotals:
     slot_wait_air_s: float = 0.0
     compute_j: float = 0.0
     idle_j: float = 0.0
+    extra_air_s: float = 0.0
+    extra_j: float = 0.0
     side_information_j: float = 0.0
     wall_s: float = 0.0
     stages_wall_s: tuple[float, ...] = (0.0,) * len(Stages.model_fields)
@@ -238,4 +240,6 @@ class DeviceTotals:
         self.slot_wait_air_s += cost.slot_wait_air_s
         self.compute_j += cost.compute_j
         self.idle_j += cost.idle_j
+        self.extra_air_s += cost.extra_air_s
+        self.extra_j += cost.extra_j
         self.side_information_j += cost.side_information_j

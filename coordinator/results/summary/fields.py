@@ -43,6 +43,10 @@ class SimulatedCosts(BaseModel):
     """Part of `joules` for receiving."""
     joules_idle: float | None
     """Part of `joules` for idling."""
+    joules_extra: float | None = None
+    """Part of `joules` that a policy has added (`Decision.extra_j`); None before release 0.9."""
+    extra_air_s: float | None = None
+    """Simulated seconds that it has added (`Decision.extra_s`), mean over devices."""
     joules_per_device: tuple[float, ...]
     """Energy of each device in joules; empty with the wall clock."""
     joules_per_link: dict[str, float]
@@ -77,7 +81,7 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     devices: int
     """Number of devices at the start."""
     base_stations: int = 0
-    """Number of servers among them that do not train (`aggregation.server_trains = false`)."""
+    """Number of devices among them without data: servers (`aggregation.server_trains = false`) or relays."""
     devices_lost: tuple[int, ...]
     """Devices that were lost during the run."""
     devices_left: tuple[int, ...] = ()

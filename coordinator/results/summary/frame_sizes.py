@@ -30,7 +30,7 @@ def frame_size_warnings(run: History, experiment: Experiment) -> Iterator[str]:
         yield from _coding_cost(run, experiment)
     unfilled = 1 - total.values / total.max_values
     air_s = max(device.air_s for device in run.devices)
-    exchanges_s = air_s - max(device.compute_air_s for device in run.devices)
+    exchanges_s = air_s - max(device.compute_air_s + device.extra_air_s for device in run.devices)
     matters = unfilled > MAX_UNFILLED_SHARE and unfilled * exchanges_s > MIN_SHARE_OF_ROUND * air_s
     if matters and has_fixed_slots(experiment, is_irregular=True):
         cause = f"fit the longest message that {short(experiment.aggregation.method)} declares"

@@ -126,7 +126,8 @@ def _idle_devices(
     is_sampled = experiment.aggregation.participation < 1 or experiment.graph.sleep_share > 0
     is_by_chance = (is_sampled or experiment.policy.is_active) and not separation.policy_skips_devices
     idle, unheard = defaultdict[str, list[int]](list), set[int]()
-    for device in range(experiment.aggregation.num_servers, run.num_devices):  # a server may only aggregate
+    first = experiment.aggregation.num_servers or run.started.num_relays  # these may only aggregate
+    for device in range(first, run.num_devices):
         if device in separation.exempt or run.finished.get(device) == 0:  # these have their own messages
             continue
         if not _has_trained(run, device) and (device in separation.lost or not is_by_chance):

@@ -227,6 +227,8 @@ def _simulated(run: History, experiment: Experiment) -> SimulatedCosts:
         joules_tx=total(j.tx for j in devices),
         joules_rx=total(j.rx for j in devices),
         joules_idle=total(j.idle for j in devices),
+        joules_extra=total(j.extra for j in devices),
+        extra_air_s=mean(device.extra_air_s for device in run.devices),
         joules_per_device=tuple(j.total for j in devices),
         joules_per_link={f"{a}-{b}": joules for (a, b), joules in links.items()},
     )

@@ -77,7 +77,7 @@ def summary_table(summary: SummaryFields) -> Table:
             "each device is tested only on its own data, which favours isolated devices; "
             "data.test_file gives them a common test set"
         )
-    if "isolated" in summary.compare and summary.base_stations:
+    if "isolated" in summary.compare and summary.base_stations > summary.compare["isolated"].base_stations:
         notes.append(
             f"all {summary.devices:,} isolated devices train, also the base stations, so a common data set "
             f"is split into more parts than the {summary.devices - summary.base_stations:,} of the run"
@@ -200,6 +200,7 @@ def _time_rows(runs: Sequence[SummaryFields]) -> Rows:
     simulated = {
         "simulated time (s)": ("air_s", ".2f"),
         "  computing, mean (s)": ("compute_air_s", ".2f"),
+        "  added by the policy, mean (s)": ("extra_air_s", ".2f"),
         "  waiting for slots, mean (s)": ("slot_wait_air_s", ".2f"),
         "airtime, all devices (s)": ("tx_air_s", ".2f"),
     }
@@ -219,6 +220,7 @@ def _energy_rows(runs: Sequence[SummaryFields]) -> Rows:
         "  sending (J)": ("joules_tx", ".3g"),
         "  receiving (J)": ("joules_rx", ".3g"),
         "  idling (J)": ("joules_idle", ".3g"),
+        "  added by the policy (J)": ("joules_extra", ".3g"),
     }
     return _cost_rows(runs, simulated)
 

@@ -170,9 +170,9 @@ def _trace(run: History, x: str, y: str) -> Trace:
 
     devices = run.honest(range(run.num_devices))
     complete = by_device("local_steps").reindex(columns=run.stayed or devices).notna().all(axis=1)
-    values = (
-        by_device(y).reindex(columns=run.honest(run.survivors) or devices).replace([np.inf, -np.inf], np.nan)
-    )
+    # Relays have no scores, but a battery or a method's values may be of interest.
+    shown = [device for device in run.survivors if device not in run.started.attackers]
+    values = by_device(y).reindex(columns=shown or devices).replace([np.inf, -np.inf], np.nan)
     for device, first in run.diverged.items():  # a mean of the other devices would hide it
         if device in values:
             values[values[device].isna() & (values.index >= first)] = np.nan

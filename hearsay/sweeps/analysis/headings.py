@@ -30,6 +30,8 @@ LABELS = {
     "tx_power_dbm": "Transmit power (dBm)",
     "band_share": "Share of the band",
     "bits": "Bits",
+    "extra_s": "Extra time per device and round (s)",
+    "extra_j": "Extra energy per device and round (J)",
 }
 
 

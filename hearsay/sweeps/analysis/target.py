@@ -57,5 +57,7 @@ def costs_to(target: float, folder: Path) -> ToTarget | None:
             num_bytes += event.totals.bytes_sent
             joules.append(joules_of(event.totals))
             tx_bytes.append(event.totals.tx_bytes)
-    simulated = (None, None) if run.started.clock == "wall" else (air_s, fsum(joules))
-    return ToTarget(num_rounds, num_bytes, *simulated, total_bytes(tx_bytes))
+    costs = ToTarget(num_rounds, num_bytes, air_s, fsum(joules), total_bytes(tx_bytes))
+    return (
+        costs._replace(air_s_to_target=None, joules_to_target=None) if run.started.clock == "wall" else costs
+    )

@@ -147,7 +147,7 @@ class Gossip(Aggregator):
             decoded, arrived = self.exchange(message, round_, number, stats)
             if decoded is None:
                 decoded = message if isinstance(message, torch.Tensor) else placeholder(x, len(arrived.s))
-            self.method.update_(x, Answers(decoded, arrived), step)
+            self.method.update_(x, Answers(decoded, arrived, round_), step)
             arrived.release()
             self._loop.watch.lap("mix")
             if self._radio.is_out_of_time:

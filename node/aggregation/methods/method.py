@@ -16,8 +16,8 @@ from node.aggregation.mixing import WeightedSum
 from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.radio.logged_values import Logged, log_values
 from protocol.wire.codecs.codec import Layout
-from protocol.wire.logged_values import Logged, log_values
 
 Message: TypeAlias = torch.Tensor | Mapping[int, torch.Tensor] | None
 """One tensor for all neighbours, one for each neighbour by its number, or nothing."""
@@ -124,7 +124,8 @@ class Answers:
     All vectors are valid only during `Method.update_`, so copy those that you keep.
     """
 
-    def __init__(self, own: torch.Tensor, arrived: WeightedSum) -> None:
+    def __init__(self, own: torch.Tensor, arrived: WeightedSum, round_: int = 0) -> None:
+        self._round = round_
         self.own = own
         """This device's message as its neighbours decode it. If it has sent no common message, and on a
         server, this is the parameters, or zeros if messages have another shape. These also fill up a short
@@ -138,7 +139,7 @@ class Answers:
                 "aggregation.method: reads the messages of individual neighbours; set reads_each = True in "
                 "its class"
             )
-        return self._arrived.heard(self.own)
+        return self._arrived.heard(self.own, self._round)
 
     def sum(self) -> torch.Tensor:
         """Return the sum of w_j message_j over the received values; before `mix_`."""

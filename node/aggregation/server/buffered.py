@@ -3,17 +3,19 @@
     x += g_k  sum of s(tau_i) w_i (y_i - x_i) / sum of w_i,    s(tau) = 1 / sqrt(1 + tau)
 
 The sums run over the buffer. Device i has trained from x_i, which is tau_i steps of the server old. It gets
-the model again after the step that takes its update from the queue.
+the model again after the step that takes its update from the queue. A custom method gets the messages of the
+buffer with their staleness instead.
 
 Source: Nguyen et al., "Federated learning with buffered asynchronous aggregation", AISTATS 2022.
 """
 
 from functools import partial
-from math import inf, sqrt
+from math import inf
 
 import numpy as np
 import torch
 
+from node.aggregation.heard import Age
 from node.aggregation.mixing import WeightedSum
 from node.aggregation.programs import Program
 from node.aggregation.server.global_model import GlobalModel
@@ -35,8 +37,8 @@ class BufferedGather(Gather):
         self._x = x
         self._scratch = WeightedSum(self.layout, x)
         self._queue: dict[int, Arrival] = {}
-        self._updates: dict[int, tuple[torch.Tensor, Mask]] = {}
-        """The values of each update in the queue, and its usable packets."""
+        self._updates: dict[int, tuple[torch.Tensor, Mask, float]] = {}
+        """The values of each update in the queue, its usable packets, and the simulated time of sending."""
 
     def state_dict(self) -> State:
         """Return the state of the outer optimiser, and the queue."""
@@ -46,15 +48,16 @@ class BufferedGather(Gather):
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
         super().load_state_dict(state)
-        for device, air_s, round_, values, usable in state["queue"]:
+        for device, air_s, round_, values, usable, *sent in state["queue"]:
             self._queue[device] = Arrival(air_s, round_)
-            self._updates[device] = torch.empty_like(self._x).copy_(values), usable.copy()
+            sent_air_s = sent[0] if sent else air_s  # formats up to 8 lack it
+            self._updates[device] = values.to(self._x, copy=True), usable.copy(), sent_air_s
 
     def _combine(self, round_: Round, inbounds: list[Inbound]) -> Program:
         if round_.update is not None:
             self._queue[self._peers.device] = Arrival(round_.ready_air_s, round_.number)
             everything = np.ones(self.layout.num_packets, np.bool_)
-            self._updates[self._peers.device] = round_.update.clone(), everything
+            self._updates[self._peers.device] = round_.update.clone(), everything, round_.ready_air_s
         yield from self._receive(round_, inbounds, partial(self._enqueue, round_.number))
         # The link layer has seen frames that arrive in later rounds.
         full_air_s = self._step_(round_.number)
@@ -64,19 +67,22 @@ class BufferedGather(Gather):
 
     def _enqueue(self, round_: int, inbound: Inbound) -> None:
         """Keep a copy of a client's update, with the simulated time of its arrival."""
-        values = torch.zeros_like(self._x)
+        values = self._x.new_zeros(self.layout.num_values)
         overwrite_(values, inbound, self._scratch)
         self._queue[inbound.device] = Arrival(inbound.arrival_air_s, round_)
-        self._updates[inbound.device] = values, inbound.usable
+        assert inbound.header is not None
+        self._updates[inbound.device] = values, inbound.usable, inbound.header.air_s
 
     def _step_(self, round_: int) -> float:
         """Apply the first updates of the queue; return when the last of them arrives [s]."""
         filling = fill_buffer(self._experiment, self._queue, round_)
         me = self._peers.device
         self._model.expect(list(filling.staleness_rounds))
+        now_air_s = max(self._radio.air_s, filling.air_s)
         for device, staleness in filling.staleness_rounds.items():
-            values, usable = self._updates[device]
-            self._model.add_update_(device, values / sqrt(1 + staleness), usable)
+            values, usable, sent_air_s = self._updates[device]
+            age = Age.of(self._queue[device].round, sent_air_s, round_=round_, air_s=now_air_s)
+            self._model.add_stale_update_(device, values, usable, age)
             if device != me:
                 self._radio.counters(device).stale_rounds = staleness
                 if usable.any():  # without an age: a client gets no newer model while its update waits

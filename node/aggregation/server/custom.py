@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 import numpy as np
 import torch
 
-from node.aggregation.heard import NeighbourMessages
+from node.aggregation.heard import Age, NeighbourMessages
 from node.aggregation.methods.custom import CustomMethod
 from node.aggregation.methods.method import Answers, GossipStep, create_accumulator, placeholder
 from node.aggregation.mixing import mixing_step
@@ -20,6 +20,7 @@ from node.host.checkpoint import State
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import has_variable_messages
+from protocol.link.bit_errors import Mask
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.frame import Kind
 
@@ -96,6 +97,12 @@ class CustomModel(GlobalModel):
         weight = self._weights[device]
         return self._own if weight == 1 else weight * self._own
 
+    def add_stale_update_(self, device: int, update: torch.Tensor, usable: Mask, age: Age) -> None:
+        """Add a message from the buffer of FedBuff as it is; the method weighs it by its age."""
+        self.add_update_(device, update, usable)
+        if isinstance(self._arrived, NeighbourMessages):
+            self._arrived.record_age(device, age)
+
     def step_(self, round_: int) -> None:
         """Let the method update the model, also if no message has arrived."""
         arrived = self._arrived
@@ -107,4 +114,4 @@ class CustomModel(GlobalModel):
             arrived.s.div_(total)
             np.divide(self._mass, total, out=arrived.m)
         step = GossipStep(SERVER, round_, 0, mixing_step(self._experiment.aggregation, round_), self._shares)
-        self._rule.update_(self._x, Answers(self._own, arrived), step)
+        self._rule.update_(self._x, Answers(self._own, arrived, round_), step)

@@ -7,11 +7,13 @@ this weighted mean. An outer optimiser then treats the whole step as a negative 
 """
 
 from collections.abc import Sequence
+from math import sqrt
 
 import numpy as np
 import torch
 
 from node.aggregation.correction import create_corrector
+from node.aggregation.heard import Age
 from node.aggregation.methods.method import Answers, GossipStep, create_accumulator
 from node.aggregation.mixing import mixing_step, weight_of_values
 from node.aggregation.mixing_rule import create_rule
@@ -95,6 +97,10 @@ class GlobalModel(Combiner):
         """Add some packets of an update, shape (num_values,)."""
         self._arrived.of(device).add_(update, 1.0, usable)
         self._mass[usable] += self._weights[device]
+
+    def add_stale_update_(self, device: int, update: torch.Tensor, usable: Mask, age: Age) -> None:
+        """Add an update from the buffer of FedBuff, scaled down by its staleness."""
+        self.add_update_(device, update / sqrt(1 + age.rounds), usable)
 
     def add_(self, inbound: Inbound) -> None:
         """Add the usable packets of a bucket of a client's update."""

@@ -41,7 +41,7 @@ from protocol.link.quality import Quality
 from protocol.policy.decision import TOLERANCE, Decisions
 from protocol.policy.state import Private
 from protocol.radio.hardware import hardware
-from protocol.wire.choice import VALUES_BYTES, Choice, pack_values, unpack_values
+from protocol.wire.choice import BASIC_FIELDS, VALUES_BYTES, Choice, pack_values, unpack_values
 from protocol.wire.frame import Kind
 
 SCHEDULE = 2
@@ -49,9 +49,13 @@ TRAINING = 3
 END = 4
 """Further parts of a round. The frames of the last two are void, and carry a simulated time: when local steps
 begin (from the server) and end (from a client), and when the round ends."""
-_SCHEDULE_BYTES = 8 * (len(Choice._fields[1:]) + 2)
+_SCHEDULE_BYTES = 8 * (len(BASIC_FIELDS[1:]) + 2)
 """Numbers are float64, and leave out the first field, which the receiver can infer. A client's choice is
-followed by the number of clients that train, by whether they have to report, and by values for its method."""
+followed by the number of clients that train, by flags, and by values for its method."""
+_HAS_REPORTS = 1
+_HAS_EXTRA_COSTS = 2
+"""The flags. Extra costs follow in a second schedule, in the part TRAINING, so that other runs send none."""
+_EXTRA_BYTES = 8 * (len(Choice._fields) - len(BASIC_FIELDS))
 _QUALITY_BYTES = 8 * 2 * len(Quality._fields)
 """With a custom channel, a schedule ends with the quality of the client's uplink and downlink. Only the
 simulation needs it, so it takes no airtime."""
@@ -143,7 +147,8 @@ class ScheduledRole(Role, ABC):
         if self._radio.channel:
             sizes[Kind.SCHEDULE] += _QUALITY_BYTES
         signalling = PartFormat(sizes | {Kind.PARAMETERS: 0}, formats[MODEL].layout)
-        return formats | dict.fromkeys((SCHEDULE, TRAINING, END), signalling)
+        training = PartFormat({Kind.SCHEDULE: _EXTRA_BYTES, Kind.PARAMETERS: 0}, formats[MODEL].layout)
+        return formats | {SCHEDULE: signalling, TRAINING: training, END: signalling}
 
     def _await(self, devices: Sequence[int], kind: Kind, part: int) -> Iterator[Wait]:
         """Listen for a frame of each device, and return the waits for them."""
@@ -156,10 +161,15 @@ class ScheduledRole(Role, ABC):
         return {device: frame for device, frame in found.items() if frame is not None}
 
     def _send_numbers(
-        self, devices: Sequence[int], kind: Kind, numbers: Sequence[float | None], more: bytes = b""
+        self,
+        devices: Sequence[int],
+        kind: Kind,
+        numbers: Sequence[float | None],
+        more: bytes = b"",
+        part: int = SCHEDULE,
     ) -> None:
         outgoing = SendBuffer(np.frombuffer(np.array(numbers, dtype="<f8").tobytes() + more, np.uint8).copy())
-        self._peers.send(devices, kind, outgoing, Stamp(self._radio.air_s, SCHEDULE))
+        self._peers.send(devices, kind, outgoing, Stamp(self._radio.air_s, part))
 
     def _send_time(self, devices: Sequence[int], part: int, air_s: float) -> None:
         self._peers.send_void(devices, Kind.PARAMETERS, Stamp(air_s, part))
@@ -227,16 +237,20 @@ class SchedulingServer(ScheduledRole):
                 values += np.array(both, dtype="<f8").tobytes()
             receivers.setdefault((decided.of(device), values), []).append(device)
         for (choice, values), devices in receivers.items():
-            numbers = [*choice[1:], len(self._training), self._has_reports]
+            extra = choice[len(BASIC_FIELDS) :]
+            flags = _HAS_REPORTS * self._has_reports + _HAS_EXTRA_COSTS * any(extra)
+            numbers = [*choice[1 : len(BASIC_FIELDS)], len(self._training), flags]
             self._send_numbers(devices, Kind.SCHEDULE, numbers, values)
+            if any(extra):
+                self._send_numbers(devices, Kind.SCHEDULE, extra, part=TRAINING)
         radio.ledger.transmit(self._training, self._signalling.schedule_s)
         silent = [device for device in self._peers.neighbours if device not in self._training]
         self._peers.send_void(silent, Kind.SCHEDULE, Stamp(radio.air_s, SCHEDULE))
         for device in absent:
             self._links.link.record_missing(device)
-        own = decided.of(SERVER)  # the downlink keeps the configured power, band and bits
-        radio.choice = policy.limits.default(SERVER)._replace(
-            trains=own.trains, sends=own.sends, local_steps=own.local_steps, cpu_hz=own.cpu_hz
+        default = policy.limits.default(SERVER)  # the downlink keeps the configured power, band and bits
+        radio.choice = decided.of(SERVER)._replace(
+            tx_power_dbm=default.tx_power_dbm, band_share=default.band_share, bits=default.bits
         )
 
     def _begin_affordable(self, round_: int, decided: Decisions, private: Mapping[int, Private]) -> Decisions:
@@ -349,7 +363,7 @@ class ScheduledClient(ScheduledRole):
             self._links.link.record_missing(SERVER)
         if schedule is None or schedule.is_void:
             return
-        sends, power_dbm, share, bits, steps, cpu_hz, num_clients, has_reports = _numbers(schedule)
+        sends, power_dbm, share, bits, steps, cpu_hz, num_clients, flags = _numbers(schedule)
         radio.choice = Choice(True, bool(sends), power_dbm, share, int(bits), int(steps), cpu_hz)
         self._policy.received = unpack_values(
             schedule.payload[_SCHEDULE_BYTES:][: self._values_bytes].tobytes()
@@ -359,13 +373,17 @@ class ScheduledClient(ScheduledRole):
             me = self._peers.device
             radio.channel.qualities = {(me, SERVER): Quality(*up), (SERVER, me): Quality(*down)}
         self._signalling = Signalling.of(radio.grid.access, int(num_clients))
-        self._has_reports = bool(has_reports)
+        self._has_reports = bool(int(flags) & _HAS_REPORTS)
         radio.counters(SERVER)
         radio.ledger.receive(SERVER, self._signalling.schedule_s)
         self._star = Star(SERVER, (), {}, _turns([self._peers.device]))
         downlinks = _run(self._downlinks if round_ else (), Round(round_, None, radio.air_s))
         self._links.link.process_frames(self._loop.watch)  # the model may have come with the schedule
-        yield from chain(downlinks, self._await((SERVER,), Kind.PARAMETERS, TRAINING))
+        extra = self._await((SERVER,) if int(flags) & _HAS_EXTRA_COSTS else (), Kind.SCHEDULE, TRAINING)
+        yield from chain(downlinks, extra, self._await((SERVER,), Kind.PARAMETERS, TRAINING))
+        if frame := self._peers.inbox.get(SERVER, Kind.SCHEDULE, part=TRAINING):
+            extra_s, extra_j = _numbers(frame)
+            radio.choice = radio.choice._replace(extra_s=extra_s, extra_j=extra_j)
         self._follow_clock(TRAINING)
 
     def _program(self, round_: Round) -> Program:

@@ -295,6 +295,8 @@ def open_data(
     summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
     if summary.is_local and device not in learners(experiment):
         unused = f"device {device} uses its data only for testing, since aggregation.server_trains = false"
+        if experiment.aggregation.num_relays:
+            unused = f"device {device} does not train on its data, since it is one of aggregation.relays"
         summary = summary.model_copy(update={"num_train": 0, "notes": (*summary.notes, unused)})
     elif experiment.scales_labels:
         moments = label_moments(found.samples.labels(rows.train))

@@ -67,13 +67,13 @@ METHOD_SPECS: Mapping[str, MethodSpec] = {
     "sparseloco": MethodSpec(
         "node.aggregation.methods.sparse_loco:SparseLoCo",
         state_vectors=(2, 0),
-        needs=(*_DIGITAL_GOSSIP, *_SAME_UPDATES, T.ONE_EXCHANGE, T.SIGNS),
+        needs=(*_DIGITAL_GOSSIP, *_SAME_UPDATES, T.ONE_EXCHANGE, T.SIGNS, T.ALL_HAVE_DATA),
         breaks=(T.MIXING, T.ATTACKABLE),
         because=_ONLY_DIGITAL_GOSSIP | dict.fromkeys(_SAME_UPDATES, Reason.MATHEMATICS),
     ),
     CUSTOM: MethodSpec(  # `DeclaredMethod` has the rest
         state_vectors=(8, 1),
-        needs=(T.ONE_HOP, T.WHOLE_MODEL, T.ONE_SERVER, T.FRESH_UPDATES),
+        needs=(T.ONE_HOP, T.WHOLE_MODEL, T.ONE_SERVER),
         breaks=(T.MIXING,),
     ),
 }
@@ -95,7 +95,7 @@ CORRECTION_SPECS: Mapping[str, MethodSpec] = {
     "outer": MethodSpec(
         "node.aggregation.correction:outer_optimiser",
         state_vectors=(3, 0),
-        needs=(T.MIXING, *_NO_DELAYS),
+        needs=(T.MIXING, *_NO_DELAYS, T.ALL_HAVE_DATA),
         because=_NO_DELAYS,
     ),
     "scaffold": MethodSpec(  # the roles of node/aggregation/server/ create it, and send its vector

@@ -36,6 +36,7 @@ class Trait(Enum):
     SERVER = "a server", Reason.MATHEMATICS
     ONE_SERVER = "a single server", Reason.NOT_IMPLEMENTED
     EQUALS = "all devices to train and mix in each round", Reason.NOT_IMPLEMENTED
+    ALL_HAVE_DATA = "training data on every device", Reason.NOT_IMPLEMENTED
     PLAIN_SGD = "SGD at a constant rate and without momentum", Reason.MATHEMATICS
     ACKS = "acknowledgements", Reason.MATHEMATICS
     INTACT = "packets without bit errors", Reason.MATHEMATICS
@@ -107,6 +108,8 @@ class Trait(Enum):
     KNOWN_CYCLES = "the cycles of a step before the first round", Reason.NOT_IMPLEMENTED
     PEAK_POWER = "a limit on the power of each transmission", Reason.NOT_IMPLEMENTED
     KNOWN_COST = "the cost of computing in advance", Reason.NOT_IMPLEMENTED
+    ANY_ENERGY = "a run without a guaranteed limit on its energy", Reason.DEFINITION
+    ANY_TIME = "a run without a guaranteed limit on its time, or on energy for idling", Reason.DEFINITION
     ALL_AWAITED = "rounds that wait for the slowest device", Reason.NOT_IMPLEMENTED
     ONE_THREAD = "computing in one CPU thread, whose processor time it measures", Reason.NOT_IMPLEMENTED
     OWN_GPU = "one GPU per device", Reason.DEFINITION

@@ -64,7 +64,9 @@ def _check_graph(experiment: UncheckedExperiment) -> Iterator[str]:
     graph, n, num_servers = experiment.graph, experiment.devices, experiment.aggregation.num_servers
     if num_servers > n:
         yield f"aggregation.clusters = {num_servers}: each needs an edge server; set at most the {n} devices"
-    elif (least := 2 * experiment.aggregation.num_base_stations) > n:
+    elif (num_relays := experiment.aggregation.num_relays) >= n:
+        yield f"aggregation.relays = {num_relays}: leaves no device with data; set at most {n - 1}"
+    elif num_servers and (least := 2 * experiment.aggregation.num_base_stations) > n:
         yield f"aggregation.server_trains = false: each server needs a client; set devices to {least} or more"
     n, devices = (num_servers, "edge servers") if num_servers > 1 else (n, "devices")
     if graph.kind == "torus":

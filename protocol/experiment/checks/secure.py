@@ -18,6 +18,12 @@ SECURE_PARTS = (
         # A sum waits in its round, so a fault that drops the frames of that round would never end.
         breaks=(T.GOSSIP, T.ONE_HOP, T.OWN_MESSAGES, T.BACKGROUND, T.LATE_START, T.LOSSY),
     ),
+    Part(
+        "aggregation.relays and aggregation.kind = gossip",
+        "0",
+        breaks=_NOT_ONLY_SUMS,
+        because=_NOT_IMPLEMENTED,
+    ),
     Part("runtime.site_files = coordinator", "local", breaks=(T.LOCAL_FILES,)),
     Part("radio.kind != ideal", "ideal", breaks=(T.IDEAL_RADIO,)),
     # Trees and rings pass plain means and fall back on gossip; a secure sum has its own tree.

@@ -45,8 +45,17 @@ def _budget(limit: str) -> Part:
     return Part(
         f"budget.{limit}",
         needs=(T.AIR_TIME, T.KNOWN_COST, *of_energy),
-        breaks=(T.ALL_STAY,),
+        breaks=(T.ALL_STAY, T.ANY_ENERGY if limit.endswith("joules") else T.ANY_TIME),
         only=lambda e: limit in e.budget.limited,
+    )
+
+
+def _idling_budget(limit: str) -> Part:
+    """Return the row of an energy budget that time alone uses up."""
+    return Part(
+        f"budget.{limit}",
+        breaks=(T.ANY_TIME,),
+        only=lambda e: limit in e.budget.limited and e.device.idle_power_w > 0,
     )
 
 
@@ -132,6 +141,7 @@ _FOR_OVERLAP = (
     T.ALL_STAY,
     T.STORED_SAMPLES,
 )
+_FOR_RELAYS = (T.PACKETS, T.SAME_ROUND, T.TRAINER, T.ONE_MODEL)
 _CORRECTIONS = _rows("aggregation.correction", CORRECTION_SPECS, "none")
 EXACT_DIFFUSION = _CORRECTIONS["exact_diffusion"]
 MEAN_MODEL = Part(
@@ -142,7 +152,7 @@ MEAN_MODEL = Part(
 EXACT_AVERAGE = Part(
     "aggregation.final_average and aggregation.kind != none",
     "false",
-    needs=(T.PLAIN_MEAN, *_EXACT_LINKS),
+    needs=(T.PLAIN_MEAN, *_EXACT_LINKS, T.ALL_HAVE_DATA),
 )
 SCRIPT = Part(
     "training.loop = script",
@@ -215,6 +225,13 @@ PARTS: tuple[Part, ...] = (
         breaks=(T.ONE_SERVER,),
         because=_ONLY_DIGITAL,
         only=_has_server,
+    ),
+    Part(
+        "aggregation.relays and aggregation.kind = gossip|none",
+        "0",
+        needs=_FOR_RELAYS,
+        breaks=(T.ALL_HAVE_DATA, T.EQUALS, T.FIXED_STEPS),
+        because=dict.fromkeys(_FOR_RELAYS, Reason.NOT_IMPLEMENTED),
     ),
     # Graphs
     Part("graph.kind", "star", needs=(T.ONE_SERVER,), only=_has_edges_by_round),
@@ -518,7 +535,12 @@ PARTS: tuple[Part, ...] = (
         "training.calibration_rounds", breaks=(T.KNOWN_COST,), remedy="use hearsay plan --calibrate instead"
     ),
     # Validation
-    Part("validation.fraction", "0", needs=(T.STORED_SAMPLES, T.ALL_STAY), breaks=(T.ALL_NOISY,)),
+    Part(
+        "validation.fraction",
+        "0",
+        needs=(T.STORED_SAMPLES, T.ALL_STAY, T.ALL_HAVE_DATA),
+        breaks=(T.ALL_NOISY,),
+    ),
     Part(
         "validation.fraction and aggregation.kind != none",
         "0",
@@ -559,6 +581,7 @@ PARTS: tuple[Part, ...] = (
     ),
     # Simulated time and budgets
     *map(_budget, ("joules", "seconds", "run_joules", "run_seconds")),
+    *map(_idling_budget, ("joules", "run_joules")),
     # A device with a low battery is silent, as by a policy that reads private values.
     *_policy_rows("budget.harvest_joules"),
     Part("budget.harvest_joules", needs=(T.AIR_TIME, T.KNOWN_COST, T.PEAK_POWER), breaks=(T.ALL_STAY,)),
@@ -631,6 +654,8 @@ DECISIONS = {
     "tx_power_dbm": (T.SNRS,),
     "band_share": (T.DIVISIBLE_BAND, T.SNRS),
     "bits": (T.PACKETS, T.SNRS, T.ANY_LENGTH, T.FULL_PRECISION, T.INTACT),
+    "extra_s": (T.ANY_TIME,),
+    "extra_j": (T.ANY_ENERGY,),
 }
 """What a policy needs in order to choose a field of its decision."""
 

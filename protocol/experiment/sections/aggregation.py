@@ -104,6 +104,9 @@ class Aggregation(Section):
     server_trains: Annotated[bool, When("kind = server")] = True
     """Whether the server's device also trains. If not, it is a base station: the other devices share all
     samples, and `participation` is a fraction of them. This also holds for edge servers."""
+    relays: Annotated[int, Field(ge=0, lt=MAX_DEVICES), When("kind = gossip|none")] = 0
+    """Number of devices without data in gossip, such as edge servers or drones. They are the first devices.
+    They mix like the others, but never train, and stay out of scores and of the averaged model."""
     downlink: Annotated[Literal["radio", "ideal"], When("kind = server")] = "radio"
     """How the server sends its model. `radio`: over the channel, in the format of `codec.kind`. `ideal`:
     exactly, and without time, energy or a share of the band."""
@@ -226,8 +229,15 @@ class Aggregation(Section):
         return self.kind == "server" and self.downlink == "ideal"
 
     @property
+    def num_relays(self) -> int:
+        """`relays` where it has an effect, and otherwise 0."""
+        return self.relays if self.kind in ("gossip", "none") else 0
+
+    @property
     def num_base_stations(self) -> int:
-        """Number of servers without training data; they are the first devices."""
+        """Number of servers or relays without training data; they are the first devices."""
+        if self.kind != "server":
+            return self.num_relays
         return 0 if self.server_trains else self.num_servers
 
     @property

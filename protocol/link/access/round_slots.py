@@ -56,7 +56,7 @@ class Decided(NamedTuple):
     links: Links
     """Those between devices that send."""
     training_s: float
-    """Longest local training."""
+    """Longest local training, with the extra time of the policy."""
     formats: frozenset[tuple[float, int]]
     """Relative bandwidth and bits per number of the frames, as in `Tuning`."""
     powers_db: tuple[float, ...] = ()

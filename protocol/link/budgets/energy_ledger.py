@@ -4,9 +4,10 @@
     transmitting  P_tx T, once for a broadcast; its receivers' links share it equally
     receiving     P_rx T, with random access also for listening
     idling        P_idle for the whole simulated time; the other powers are added to it
+    extra         what a policy adds, as for sensing or flying
 
-The energy of a link is what its two ends spent on it. Energy of computing and idling belongs to no link. So
-the energy of a run is the sum over its devices, and also the sum over its links plus computing and idling.
+The energy of a link is what its two ends spent on it. The other kinds of energy belong to no link. So the
+energy of a run is the sum over its devices, and also the sum over its links plus these other kinds.
 
 Source of the computing model: Burd and Brodersen, "Processor design for portable systems", J. VLSI Signal
 Processing 13, 1996.
@@ -41,6 +42,8 @@ class Ledger:
     compute_air_s: float = 0.0
     compute_j: float = 0.0
     idle_j: float = 0.0
+    extra_air_s: float = 0.0
+    extra_j: float = 0.0
     side_information_j: float = 0.0
     """The part of its links' energy that went to the norms of analog frames."""
     tx_bits: int = 0
@@ -70,7 +73,7 @@ class Ledger:
     @property
     def total_j(self) -> float:
         """Joules of the round so far."""
-        return fsum((self.compute_j, self.idle_j, *self._links_j))
+        return fsum((self.compute_j, self.idle_j, self.extra_j, *self._links_j))
 
     def compute(self, cycles: float, cpu_hz: float | None = None) -> None:
         """Charge processor cycles: f per second, kappa f^2 joules each; cpu_hz: f, if not full speed."""

@@ -206,6 +206,9 @@ class RoundCost(Message):
     """Energy at idle power, which is drawn all the time; computing, sending and receiving are added to it."""
     side_information_j: float = 0.0
     """The part of its links' energy that went to the norms of analog frames."""
+    extra_air_s: float = 0.0
+    extra_j: float = 0.0
+    """The simulated seconds and the energy that a policy has added."""
     tx_bytes: NonNegativeInt | None = None
     """Bytes of the packets that it has transmitted; None with an analog radio, and before format 9."""
 

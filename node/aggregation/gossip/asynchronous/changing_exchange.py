@@ -65,7 +65,8 @@ class AsyncChangingExchange(AsyncExchange[AsyncChangingInbox]):
                     self._radio.counters(device).missing = frame
                 elif weight is not None:
                     x, usable = self._link.receive(frame, self._arrived.s, watch)
-                    models[device], of_round[device] = NeighbourModel(round_, x, usable), weight
+                    models[device] = NeighbourModel(round_, x, usable, frame.header.air_s)
+                    of_round[device] = weight
             kept = 1 - sum(of_round.values())
             weights = {d: kept * weights.get(d, 0.0) + of_round.get(d, 0.0) for d in sorted(models)}
         self._arrived.expect(weights)

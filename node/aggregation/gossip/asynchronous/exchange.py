@@ -11,6 +11,7 @@ import torch
 
 from node.aggregation.gossip.asynchronous.inbox import AsyncInbox
 from node.aggregation.gossip.asynchronous.link import AsyncLink
+from node.aggregation.heard import Age, NeighbourMessages
 from node.aggregation.mixing import WeightedSum
 from node.host.checkpoint import State
 from node.host.stopwatch import Stopwatch
@@ -34,6 +35,7 @@ class NeighbourModel:
     round: int
     x: torch.Tensor
     usable: Mask
+    sent_air_s: float
 
 
 class AsyncExchange(Generic[InboxT]):
@@ -70,7 +72,7 @@ class AsyncExchange(Generic[InboxT]):
 
     def state_dict(self) -> State:
         """Return the neighbours' newest models, the frames that are still under way, and who has left."""
-        copies = {device: [copy.round, copy.x, copy.usable] for device, copy in self._copies.items()}
+        copies = {d: [copy.round, copy.x, copy.usable, copy.sent_air_s] for d, copy in self._copies.items()}
         inbox = self._peers.inbox
         return {
             "copies": copies,
@@ -82,7 +84,8 @@ class AsyncExchange(Generic[InboxT]):
 
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
-        self._copies = {device: NeighbourModel(*copy) for device, copy in state["copies"].items()}
+        now_air_s = self._radio.air_s  # stands for the time of sending, which formats up to 8 lack
+        self._copies = {d: NeighbourModel(*[*copy, now_air_s][:4]) for d, copy in state["copies"].items()}
         self._peers.inbox.load_state_dict(state["inbox"])
         self._peers.load_state_dict(state["sent"])
         if departures := state.get("departures"):
@@ -150,7 +153,7 @@ class AsyncExchange(Generic[InboxT]):
         for device in self._peers.neighbours:
             for frame in self._peers.inbox.take(device):
                 x, usable = self._link.receive(frame, self._arrived.s, watch)
-                self._copies[device] = NeighbourModel(frame.header.round, x, usable)
+                self._copies[device] = NeighbourModel(frame.header.round, x, usable, frame.header.air_s)
             self._add(device)
 
     def _add(self, device: int) -> None:
@@ -166,5 +169,8 @@ class AsyncExchange(Generic[InboxT]):
 
     def _add_model(self, device: int, model: NeighbourModel, weight: float) -> None:
         self._arrived.of(device).add_(model.x, weight, model.usable)
+        if isinstance(self._arrived, NeighbourMessages):
+            age = Age.of(model.round, model.sent_air_s, round_=self._peers.inbox.round, air_s=self._end_air_s)
+            self._arrived.record_age(device, age)
         if model.usable.any():
             self._radio.sources.add_gossip(device, self._peers.inbox.round - model.round)

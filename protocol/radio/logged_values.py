@@ -4,8 +4,9 @@ from collections.abc import Collection, Mapping
 from numbers import Real
 from typing import TypeAlias
 
-from protocol.wire.choice import MAX_NAME_BYTES, MAX_VALUES
-
+MAX_VALUES = 16
+MAX_NAME_BYTES = 32
+"""Limits of what a component logs, which keep the report of a round small."""
 Logged: TypeAlias = dict[str, list[float]]
 """The values of one round by name."""
 
