@@ -230,8 +230,10 @@ def test_a_base_station_is_not_counted_as_a_learner():
     reach = summary.reach.model_copy(update={"devices": (2, 2, 2)})
     summary = summary.model_copy(update={"reach": reach})
     assert "reach (devices) 2 of 2" in printed(summary)
-    compared = summary.model_copy(update={"compare": {"isolated": summary}})
-    assert "split into more parts than the 2 of the run" in " ".join(printed(compared))
+    for with_data, is_named in ((3, True), (2, False)):  # the baseline keeps relays, but no base station
+        isolated = summary.model_copy(update={"base_stations": 3 - with_data})
+        compared = summary.model_copy(update={"compare": {"isolated": isolated}})
+        assert ("split into more parts than the 2 of the run" in " ".join(printed(compared))) == is_named
 
 
 def links(*missing, attempts=0, events=(), fault=()):

@@ -15,7 +15,7 @@ MEANS = (0.2, None, None, 0.8, 0.6, 0.9)
 
 
 def write_log(folder, keep_every=1, **changes):
-    """Three devices spend 100 bytes and 0.5 J in each round, and the slowest 12 s."""
+    """Three devices pass 100 bytes to sockets, transmit 40 and spend 0.5 J in each round, and the slowest 12 s."""
     reports = [
         make_report(
             device,
@@ -23,7 +23,7 @@ def write_log(folder, keep_every=1, **changes):
             accuracy=mean and mean + (device - 1) / 16,
             bytes_sent=100,
             links={},
-            cost=make_cost(air_s=(10 + device) * (round_ + 1), compute_j=0.5, idle_j=0),
+            cost=make_cost(air_s=(10 + device) * (round_ + 1), compute_j=0.5, idle_j=0, tx_bytes=40),
         )
         for round_, mean in enumerate(MEANS)
         for device in range(3)
@@ -41,6 +41,7 @@ def test_first_round_that_reaches_the_target(tmp_path, keep_every, target, round
         300 * rounds,
         12 * rounds,
         1.5 * rounds,
+        120 * rounds,
     )
 
 
@@ -50,7 +51,7 @@ def test_best_device_does_not_count(tmp_path):
 
 def test_error_as_score_without_simulated_time(tmp_path):
     folder = write_log(tmp_path, score=Score(higher_is_better=False), clock="wall")
-    assert costs_to(0.3, folder) == (1, 300, None, None)
+    assert costs_to(0.3, folder) == (1, 300, None, None, 120)
 
 
 @pytest.mark.parametrize("text", ["90%", "nan", "", "inf"])

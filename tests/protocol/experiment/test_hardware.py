@@ -73,7 +73,7 @@ def test_invalid_quantity(write, value, expected):
         ("device.cycles_per_sample", "[-1.0]", "must be >= 0 and <= 1e+15"),
         ("device.switched_capacitance", "[1.0]", "must be >= 0 and <= 1e-15"),
         ("radio.tx_power_dbm", "[61.0]", "must be >= -60 and <= 60 dBm"),
-        ("budget.joules", "[0.0]", "must be > 0 J"),
+        ("budget.joules", "[-1.0]", "must be >= 0 J"),
         ("budget.seconds", "[-2.0]", "must be > 0 seconds"),
         ("budget.run_joules", "0", "must be > 0 J"),
         ("budget.run_seconds", "nan", "must be > 0 seconds"),

@@ -148,6 +148,7 @@ BAD_VALUES = {
     "aggregation": {
         "kind": ("'star'", "expected 'gossip', 'tree', 'ring', 'auto', 'server' or 'none'"),
         "server_trains": ("3", "input should be a valid boolean, unable to interpret input"),
+        "relays": ("-1", "must be >= 0 and < 16384"),
         "downlink": ("'free'", "expected 'radio' or 'ideal'"),
         "clusters": ("0", "must be >= 1 and <= 256"),
         "cluster_rounds": ("0", "must be >= 1 and <= 1000"),
@@ -756,7 +757,8 @@ def test_round_trip_covers_all_keys():
     secure = Experiment(
         aggregation=Aggregation(secure=True), radio=Radio(kind="ideal"), runtime=Runtime(site_files="local")
     )
-    assert set().union(*map(changed, (*experiments, secure))) == every
+    relaying = Experiment(aggregation=Aggregation(relays=1))
+    assert set().union(*map(changed, (*experiments, secure, relaying))) == every
 
 
 @pytest.mark.parametrize("experiment", [SETTINGS, OTHERS, TRACKING], ids=["config", "others", "tracking"])
