@@ -150,7 +150,7 @@ class Phy:
         modulation = self._choose(transmission, tuning)
         start_air_s = access.data_start_s(ready_air_s, self.grid.slot, transmission.turn)
         adaptation = self._adapt(transmission, tuning)
-        airtime_s = adaptation.airtime_s or self._airtime_s(frame_format, modulation, tuning)
+        airtime_s = self._adapted_airtime_s(frame_format, modulation, adaptation)
         passage = None
         if self.radio.medium is not None:
             num_packets = frame_format.layout.num_packets
@@ -214,7 +214,7 @@ class Phy:
             counters = self.radio.counters(sender)
             counters.sinr_sum += reception.sinr
             counters.num_sinrs += 1
-        airtime_s = header.adaptation.airtime_s or self._airtime_s(frame_format, modulation, tuning)
+        airtime_s = self._adapted_airtime_s(frame_format, modulation, header.adaptation)
         arrival_air_s, acks_s = header.air_s + airtime_s, 0.0
         if self.radio.medium is not None:
             attempt = Attempt(header.round, header.part, header.attempt, frame_format.layout.num_packets)
@@ -277,6 +277,13 @@ class Phy:
         packets_s = min(packets_s, access.payload_airtime_s(frame_format.layout, "shannon"))
         packets_s = max(packets_s, _FREE_S)
         return Adaptation(packets_s + access.side_airtime_s(frame_format.side_bits), tuning)
+
+    def _adapted_airtime_s(
+        self, frame_format: FrameFormat, modulation: Modulation, adaptation: Adaptation
+    ) -> float:
+        if adaptation.airtime_s == _FREE_S:
+            return 0.0
+        return adaptation.airtime_s or self._airtime_s(frame_format, modulation, adaptation.tuning)
 
     def _snrs(self, transmission: Transmission, modulation: Modulation, tuning: Tuning) -> list[Floats]:
         """Return the Es/N0 (linear) of each packet at each receiver, as the sender knows it."""

@@ -57,7 +57,7 @@ class DevicePolicy:
         self.decided: Decisions | None = None
         """The decision of this round, if this device knows that of all devices."""
         self.public: Decisions | None = None
-        """In gossip: the same before batteries make devices rest, which the others do not know."""
+        """In gossip with a public policy: its decision for all devices, before any of them rests."""
         self.received: dict[str, float] = {}
         """On a client: the values that the policy has added for it in this round."""
 
@@ -66,15 +66,27 @@ class DevicePolicy:
         """Whether decisions depend on values that only a device itself knows, such as its battery."""
         return self.decider.is_private or self.energy is not None
 
-    def within_batteries(self, round_: int, decided: Decisions, private: Mapping[int, Private]) -> Decisions:
-        """Return a server's decision without the devices whose batteries cannot pay for it."""
+    def affordable_at_server(
+        self, round_: int, decided: Decisions, private: Mapping[int, Private], *, one_by_one: bool = False
+    ) -> Decisions:
+        """Return a server's decision without the devices whose batteries cannot pay for it.
+
+        one_by_one: of the clients with some charge, only the poorest rests, since that may lower the costs of
+        the others.
+        """
         if self.energy is None:
             return decided
         devices = np.arange(self._experiment.devices)
         levels_j = self._of_each(private, "battery_j")
         needed_j = self.energy.with_server(round_, decided)
         is_low = _lacks(levels_j, needed_j)
-        self._watch_reserves(private, np.where(decided.trains | (devices == SERVER), needed_j, np.nan))
+        wanted_j = np.where(decided.trains | (devices == SERVER), needed_j, np.nan)
+        if one_by_one and (low := np.flatnonzero(is_low & decided.trains & (devices != SERVER))).size:
+            poorest = low[np.argmin(levels_j[low] / needed_j[low])]
+            rests = np.isin(devices, low[(low == poorest) | (levels_j[low] == 0)])
+            self._watch_reserves(private, wanted_j, rests)
+            return decided.resting(rests)
+        self._watch_reserves(private, wanted_j, is_low)
         decided = decided.resting(is_low & (devices != SERVER))
         if not (is_low[SERVER] and _lacks(levels_j, self.energy.with_server(round_, decided))[SERVER]):
             return decided
@@ -85,7 +97,7 @@ class DevicePolicy:
             )
         return decided.resting(np.ones_like(is_low))
 
-    def within_battery(
+    def affordable_choice(
         self, round_: int, own: Private, links: Bools, decided: Decisions, choice: Choice, round_s: float
     ) -> Choice:
         """Return the choice of a device without a server, or rest if its battery cannot pay for the round.
@@ -98,26 +110,28 @@ class DevicePolicy:
             round_, self._device, links, decided, is_common=is_common, round_s=round_s
         )
         takes_part = choice.trains or choice.sends
-        self._watch_reserves({self._device: own}, np.array(needed_j if takes_part else np.nan))
-        return choice.resting() if _lacks(own.battery_j, needed_j) else choice
+        is_low = _lacks(own.battery_j, needed_j)
+        self._watch_reserves({self._device: own}, np.array(needed_j if takes_part else np.nan), is_low)
+        return choice.resting() if is_low else choice
 
     def alone(self, round_: int, own: Private) -> tuple[Choice, float]:
         """Return the choice of an isolated device, and the length of its round, which is that of gossip."""
         decided = complete(Decision(sends=False), self.limits, has_server=False)
         no_links = np.zeros((self._experiment.devices,) * 2, dtype=np.bool_)
         round_s = max(training_s(self._experiment))
-        return self.within_battery(round_, own, no_links, decided, decided.of(self._device), round_s), round_s
+        choice = self.affordable_choice(round_, own, no_links, decided, decided.of(self._device), round_s)
+        return choice, round_s
 
     def _of_each(self, private: Mapping[int, Private], name: str) -> Floats:
         return np.array([getattr(private.get(d, Private()), name) for d in range(self._experiment.devices)])
 
-    def _watch_reserves(self, private: Mapping[int, Private], needed_j: Floats) -> None:
+    def _watch_reserves(self, private: Mapping[int, Private], needed_j: Floats, rests: Bools) -> None:
         """Warn once a device has rested only because its battery reserves a cost that it cannot know."""
         if not (cases := worst_cases(self._experiment, is_private=self.decider.is_private)):
             return
         levels_j = self._of_each(private, "battery_j")
         spent_j = self._of_each(private, "energy_spent_j")
-        if self._reserves.observe(levels_j, needed_j, spent_j, _lacks(levels_j, needed_j)):
+        if self._reserves.observe(levels_j, needed_j, spent_j, rests):
             self.warn_once(
                 "budget.harvest_joules: devices rested although their batteries held more than their rounds "
                 f"have cost, because a battery reserves the worst case: {'; '.join(cases)}. Avoid that case, "
@@ -231,7 +245,7 @@ class GossipPolicy:
         assert self._repeated is not None
         found, decision = self._repeated
         links = self._policy.state(round_, {}, decision.links).links
-        return self._policy.within_battery(round_, own, links, found, decision.choice, round_s)
+        return self._policy.affordable_choice(round_, own, links, found, decision.choice, round_s)
 
     def _for_device(self, round_: int, links: Links, found: Decisions) -> GossipDecision:
         decider, choice = self._policy.decider, found.of(self._device)

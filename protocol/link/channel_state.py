@@ -112,7 +112,8 @@ class LinkQuality:
 
     sinr_db: npt.ArrayLike | None = None
     """The SINR (Es/N0) in dB. It sets an adaptive rate, and the errors unless a field below gives them.
-    At the Shannon rate of `radio.profile = "paper"`, `inf` makes a link free: it takes no time or energy."""
+    At the Shannon rate of `radio.profile = "paper"`, `inf` makes a link free: its packets take no airtime
+    and no energy. A TDMA slot keeps its length."""
     ber: npt.ArrayLike | None = None
     """The probability that a bit flips, at most 0.5."""
     packet_loss: npt.ArrayLike | None = None

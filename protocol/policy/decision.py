@@ -109,9 +109,9 @@ def complete(decision: Decision, limits: Limits, *, has_server: bool, only: int 
 
     sends = read("sends", counted, 1, 0, 1).astype(np.bool_)
     trains = read("trains", counted, sends if has_server else 1, 0, 1).astype(np.bool_)
+    trains[: limits.num_relays] = False
     pays = (trains | sends) & counted
     pays[SERVER] |= has_server
-    trains[: limits.num_relays] = False
     sending, power_dbm, steps = sends & counted, limits.max_tx_power_dbm, limits.max_local_steps
     num_steps = read("local_steps", trains & counted, steps, 0, steps).astype(np.int64) * trains
     return Decisions(

@@ -30,6 +30,7 @@ def worst_cases(experiment: Experiment, *, is_private: bool = False) -> list[str
         "a message of the declared length in every gossip step": (
             radio.kind != "ideal" and has_irregular_messages(experiment)
         ),
+        "receiving from neighbours that may rest": gossips and experiment.device.rx_power_w > 0,
         "a frame for every neighbour with radio.cast = unicast": gossips and radio.cast == "unicast",
         "the peak power of the analog radio": radio.kind == "analog",
     }
@@ -55,7 +56,7 @@ class ReserveWatch:
             levels_j: The charge of each battery.
             needed_j: The reserve of each device; NaN for one that does not want to take part.
             spent_j: The energy that each has spent in all earlier rounds.
-            rests: Whether its battery lacks the reserve.
+            rests: Whether it rests, since its battery lacks the reserve.
         """
         paid_j = np.where(spent_j > self._spent_j, spent_j - self._spent_j, np.nan)
         with np.errstate(divide="ignore", invalid="ignore"):

@@ -106,7 +106,7 @@ def rounds(run: History) -> pd.DataFrame:
     table = _with_values(table, charges, "device_")
     table = _with_values(table, logged, "policy_")
     table = _with_values(table, analog, "transceiver_")
-    table = on_air.added_to(table, min(run.stayed, default=0))
+    table = on_air.added_to(table)
     return _simulated(run, table, ("air_s", "joules"))
 
 
@@ -119,6 +119,7 @@ class _OnAir:
         self._arrived = defaultdict[tuple[int, int], tuple[float, int]](lambda: (0.0, 0))
         """The sum and the number of SINRs, by sender and round."""
         self._of_channel: dict[int, dict[str, float]] = {}
+        self._stayed = set(run.stayed)
         self._of_method: dict[tuple[int, int], dict[str, float]] = {}
 
     def add(self, report: Report) -> None:
@@ -135,12 +136,15 @@ class _OnAir:
         if report.method_values:
             self._of_method[row] = report.method_values
 
-    def added_to(self, table: pd.DataFrame, first: int) -> pd.DataFrame:
-        """Return the table with these columns; the rows of the first device get the channel's values."""
+    def added_to(self, table: pd.DataFrame) -> pd.DataFrame:
+        """Return the table with these columns; a round's first scored device gets the channel's values."""
+        rows = sorted(self._costs, key=lambda row: (row[0] not in self._stayed, row[0]), reverse=True)
+        first = {round_: device for device, round_ in rows}
         for row, costs in self._costs.items():
             costs["sinr_db"] = _sinr_db(*self._arrived[row])
         table = _with_values(table, self._costs, "radio_")
-        table = _with_values(table, {(first, k): one for k, one in self._of_channel.items()}, "channel_")
+        of_channel = {(first[round_], round_): one for round_, one in self._of_channel.items()}
+        table = _with_values(table, of_channel, "channel_")
         return _with_values(table, self._of_method, "method_")
 
 

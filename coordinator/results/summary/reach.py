@@ -127,6 +127,9 @@ def _idle_devices(
     is_by_chance = (is_sampled or experiment.policy.is_active) and not separation.policy_skips_devices
     idle, unheard = defaultdict[str, list[int]](list), set[int]()
     first = experiment.aggregation.num_servers or run.started.num_relays  # these may only aggregate
+    for relay, totals in enumerate(run.devices[: run.started.num_relays]):
+        if totals.choices and not totals.choices.sends and relay not in separation.exempt:
+            idle[_why_untrained(run, experiment, relay, separation.lost)].append(relay)
     for device in range(first, run.num_devices):
         if device in separation.exempt or run.finished.get(device) == 0:  # these have their own messages
             continue

@@ -126,6 +126,7 @@ def _reach(summary: SummaryFields) -> str:
     if summary.reach is None:
         return "unknown"
     gone = {*summary.devices_lost, *summary.devices_absent, *summary.attackers}
+    gone |= {relay for relay in range(summary.base_stations) if not summary.reach.devices[relay]}
     counts = [count for device, count in enumerate(summary.reach.devices) if device not in gone] or [0]
     num_training = summary.devices - summary.base_stations
     return " to ".join(f"{n:,}" for n in sorted({min(counts), max(counts)})) + f" of {num_training:,}"

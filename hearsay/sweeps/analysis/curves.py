@@ -27,8 +27,7 @@ X_COLUMNS = ("round", "air_s", "joules", "bytes", "tx_bytes", "wall_s")
 BANDS = ("seed", "std", "device")
 CONSENSUS = "consensus_distance"
 SINR = "sinr_db"
-OVER_ROUNDS = (*ERRORS, SINR)
-"""Values that are drawn anew in each round, so that the result of a run is their mean."""
+_AT_END = "values at the end of each run"
 _SO_FAR = "bytes so far"
 _OF_ALL = ("joules", "bytes", "tx_bytes")
 
@@ -63,6 +62,8 @@ class Curves:
     """The label and the seeds of each curve, even of one without any run."""
     is_metric: bool = True
     """Whether y is a metric of the task."""
+    result: str = _AT_END
+    """What stands for a whole run, where each gives one point."""
 
 
 def read_curves(
@@ -88,6 +89,7 @@ def read_curves(
     errors = {CONSENSUS, *ERRORS}
     columns = set[str]()
     metrics = set[str]()
+    result = _AT_END
     rows = []
     for name, group in zip(texts, groups, strict=True):
         seeds = []
@@ -104,7 +106,10 @@ def read_curves(
             shown = y if of_devices else _progress_column(log, y)
             columns.add(shown)
             metrics.update(map(frames.metric_column, (score.name, *log.metrics)))
-            trace = _trace(log, x, shown) if x in X_COLUMNS else _result(log, float(run.value(x) or 0), shown)
+            if x in X_COLUMNS:
+                trace = _trace(log, x, shown)
+            else:
+                trace, result = _result(log, float(run.value(x) or 0), shown)
             repeated = ["same seed as another run"] if repeats[run.value(x), run.value(SEED)] > 1 else []
             seeds.append(Seed(run, trace, [*faults_of(run, log), *repeated]))
         rows.append((name, seeds))
@@ -120,7 +125,7 @@ def read_curves(
         notes.append(f"curves also differ in {', '.join(unnamed)}")
     faults = fault_notes([(seed.run, seed.faults) for _, seeds in rows for seed in seeds])
     is_error = y in errors or y.endswith("loss")
-    return Curves(x, y, band, title, is_error, curves, notes, faults, rows, is_metric=y in metrics)
+    return Curves(x, y, band, title, is_error, curves, notes, faults, rows, is_metric=y in metrics, result=result)
 
 
 def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
@@ -171,7 +176,8 @@ def _trace(run: History, x: str, y: str) -> Trace:
     devices = run.honest(range(run.num_devices))
     complete = by_device("local_steps").reindex(columns=run.stayed or devices).notna().all(axis=1)
     # Relays have no scores, but a battery or a method's values may be of interest.
-    shown = [device for device in run.survivors if device not in run.started.attackers]
+    first = run.started.num_relays * (y in ("trains", "local_steps"))
+    shown = [device for device in run.survivors if device >= first and device not in run.started.attackers]
     values = by_device(y).reindex(columns=shown or devices).replace([np.inf, -np.inf], np.nan)
     for device, first in run.diverged.items():  # a mean of the other devices would hide it
         if device in values:
@@ -216,24 +222,27 @@ def _bytes_so_far(run: History, table: pd.DataFrame, x: str) -> list[int]:
     return [so_far[row] for row in zip(table["device"], table["round"], strict=True)]
 
 
-def _result(run: History, place: float, y: str) -> Trace:
-    """Return one point for a run: its last value, or NaN if it has diverged since.
+def _result(run: History, place: float, y: str) -> tuple[Trace, str]:
+    """Return one point for a run, and what it is: the last value, or NaN if the run has diverged since.
 
-    Those of `OVER_ROUNDS` give their mean over the run instead.
+    An aggregation error or a SINR is drawn anew in each round, so it gives its mean over the run instead.
     """
+    result = "means over all rounds" if y in ERRORS else _AT_END
+    if y.endswith(SINR) and y == (f"radio_{SINR}" if f"radio_{SINR}" in frames.rounds(run) else SINR):
+        result = "means of the values in dB over the logged rounds"
     trace = _trace(run, "round", y)
     if not trace.x.size:
-        return Trace(np.array([place]), np.full((3, 1), np.nan))
+        return Trace(np.array([place]), np.full((3, 1), np.nan)), result
     values = trace.over_devices[:, -1:]
-    if y == SINR:
-        values = trace.over_devices.mean(axis=1, keepdims=True)
-    elif y in ERRORS:
+    if y in ERRORS:
         means = [run.devices[device].analog.get(y) for device in run.honest(range(run.num_devices))]
         of_devices = [one.mean for one in means if one] or [np.nan]
         values = np.array([[run.mean_error(y)], [min(of_devices)], [max(of_devices)]], dtype=float)
+    elif result != _AT_END:
+        values = trace.over_devices.mean(axis=1, keepdims=True)
     if any(first >= trace.x[-1] for device, first in run.diverged.items() if run.honest([device])):
         values = np.full_like(values, np.nan)
-    return Trace(np.array([place]), values)
+    return Trace(np.array([place]), values), result
 
 
 def _curve_over_setting(name: str, results: Sequence[Trace], band: str) -> SeedCurve:

@@ -21,7 +21,7 @@ from coordinator.results.figures.drawing import (
     save_whole,
 )
 from hearsay.sweeps.analysis.bands import SeedCurve
-from hearsay.sweeps.analysis.curves import OVER_ROUNDS, X_COLUMNS, Curves
+from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves
 from hearsay.sweeps.analysis.headings import X_LABELS, column_heading, heading
 from hearsay.sweeps.analysis.quantities import interval_note
 from protocol.errors import BadInput
@@ -98,7 +98,7 @@ def caption(found: Curves) -> str:
     if found.x in X_COLUMNS:
         notes += _averaging_notes(found.curves)
     else:
-        notes.append("means over all rounds" if found.y in OVER_ROUNDS else "values at the end of each run")
+        notes.append(found.result)
     if any(np.isnan(curve.mean).any() or not curve.x.size for curve in found.curves):
         notes.append("points with a run that diverged are left out")
     if any(np.isinf(curve.x).any() for curve in found.curves):

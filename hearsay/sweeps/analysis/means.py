@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 
 from hearsay.sweeps.analysis.bands import spread
-from hearsay.sweeps.analysis.curves import OVER_ROUNDS, X_COLUMNS, Curves, Seed, read_curves
+from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves, Seed, read_curves
 from hearsay.sweeps.analysis.frames import runs_in
 from hearsay.sweeps.analysis.labels import Renames
 from hearsay.sweeps.analysis.quantities import interval_note
@@ -56,10 +56,7 @@ def read_means(
             where = {"curve": name, **axes, **({x: place} if x else {})}
             rows.append(where | {"metric": found.y} | _cell(cell, score))
     frame = pd.DataFrame(rows)
-    notes = [
-        interval_note(frame["num_seeds"], band),
-        "means over all rounds" if found.y in OVER_ROUNDS else "values at the end of each run",
-    ]
+    notes = [interval_note(frame["num_seeds"], band), found.result]
     if score is not None:
         notes.append(f"costs until the score first reaches {score:g} are given only if all seeds reach it")
     return Means(frame, found, score, [*notes, *found.notes])

@@ -261,12 +261,12 @@ class SchedulingServer(ScheduledRole):
         policy = self._policy
         channel = self._radio.channel
         if not (channel and channel.custom):
-            return policy.within_batteries(round_, decided, private)
+            return policy.affordable_at_server(round_, decided, private)
         before = channel.custom.snapshot()
         while True:
             policy.decided = decided
             channel.begin_star(round_, np.flatnonzero(decided.sends), np.flatnonzero(decided.trains))
-            affordable = policy.within_batteries(round_, decided, private)
+            affordable = policy.affordable_at_server(round_, decided, private, one_by_one=True)
             if np.array_equal(affordable.trains, decided.trains):
                 return affordable
             channel.custom.load_state_dict(before)

@@ -66,6 +66,8 @@ ALSO_ACTIVE: Mapping[str, tuple[str | bool, str, Wanted]] = {
     if when.also
 }
 """Key -> one of its values, and a setting with which this value has an effect although others have none."""
+BEYOND_SECTION = ("aggregation.relays",)
+"""Keys that need only their own conditions. Relays decide who has data, even without any exchange."""
 _ONE_STAR = "aggregation.kind = server and aggregation.clusters = 1"
 WHY_NOT: Mapping[tuple[str, str], tuple[Reason, str]] = {
     ("aggregation.rule", "radio.kind = analog"): (
@@ -223,7 +225,7 @@ def _causes(settings: Settings, key: str) -> dict[str, Wanted]:
         if not (indirect := _causes_one(settings, *also[1:])):
             return {}
         indirect.pop(also[1], None)  # what is left disables that setting
-    parts = key.split(".")
+    parts = [key] if key in BEYOND_SECTION else key.split(".")
     for length in range(len(parts), 0, -1):
         for needs in conditions(".".join(parts[:length])):
             if key in needs:  # the conditions of a section do not apply to a key that they name

@@ -5,8 +5,10 @@ import pytest
 
 import hearsay
 from coordinator.run import variant
+from hearsay.sweeps.analysis.curves import read_curves
 from protocol.errors import BadInput
 from protocol.experiment.evaluation import averaged_devices
+from protocol.experiment.files.inactive import without_inactive
 from tests.support.reach import warnings_of
 from tests.support.rehearsal import SMALL, rehearse, seen, with_settings
 
@@ -61,8 +63,33 @@ def test_built_in_policies_choose_a_share_of_the_others(kind):
 
 
 def test_the_isolated_baseline_has_the_same_shares_of_the_data():
-    run = rehearse(variant(with_settings(*RELAYS), "isolated"))
+    isolated = without_inactive(variant(with_settings(*RELAYS), "isolated"))
+    assert isolated.aggregation == with_settings(*RELAYS, "aggregation.kind=none").aggregation
+    run = rehearse(isolated)
     assert [bool(run.reports[device][0].local_steps) for device in range(6)] == [False] * 2 + [True] * 4
+
+
+def without_relay(state):
+    takes_part = np.arange(state.num_devices) > 0
+    return hearsay.Decision(sends=takes_part, extra_j=1.0)
+
+
+def test_a_silent_relay_pays_no_extra_costs():
+    run = rehearse(with_settings(*RELAYS, f"policy.kind={__name__}:without_relay"))
+    assert [run.reports[device][0].cost.extra_j for device in range(3)] == [0, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("settings", "cause"),
+    [
+        ([f"policy.kind={__name__}:without_relay"], "never chosen"),
+        (["budget.joules=[0, inf, inf, inf, inf, inf]", "budget.harvest_joules=0"], "never held"),
+    ],
+)
+def test_a_relay_that_never_sends_is_named(settings, cause):
+    warnings = warnings_of(with_settings(*RELAYS, *settings))
+    assert "device 0 never contributed" in warnings
+    assert cause in warnings
 
 
 @pytest.mark.parametrize(
@@ -113,3 +140,5 @@ def test_scores_and_the_averaged_model_leave_relays_out(tmp_path):
     assert run.summary.consensus_distance == pytest.approx(distance, rel=1e-4)
     assert run.rounds.consensus_distance.iloc[-1] == pytest.approx(distance, rel=1e-4)
     assert run.summary.mean_model_score is not None
+    [steps] = read_curves([run.folder], x="round", y="local_steps", band="seed").curves
+    assert set(steps.mean) == {run.rounds.local_steps.max()}

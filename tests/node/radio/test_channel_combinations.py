@@ -116,8 +116,23 @@ def test_a_battery_prices_the_channel_without_the_clients_that_rest():
     seen.clear()
     run = rehearse(with_settings(*settings, f"radio.channel={__name__}:crowded"))
     both = [False, False, False, True, True]
-    assert seen == {0: (1, both), 1: (2, both), 2: (3, [False] * 5)}
-    assert run.joules(3) == pytest.approx(4 * alone_j)
+    assert seen == {0: (1, both), 1: (2, both), 2: (3, both)}
+    assert run.joules(3) == pytest.approx(6 * alone_j)
+
+
+def test_clients_that_can_pay_only_alone_take_turns():
+    alone_j = 0.01 * FRAME_BITS / 4e6
+    charges = f"budget.joules=[inf, 0, {1.2 * alone_j}, {1.5 * alone_j}]"
+    settings = [*FLAT, *SERVER, "rounds=3", charges, "budget.harvest_joules=0"]
+    run = rehearse(with_settings(*settings, f"radio.channel={__name__}:crowded"))
+    trains = [[report.choice.trains for report in run.reports[device]] for device in (2, 3)]
+    assert trains == [[False, True, False], [True, False, False]]
+
+
+def test_a_reserve_for_receiving_from_resting_neighbours_is_named():
+    charges = f"budget.joules=[{9 * FRAME_J}, 0, 0, 0, 0, inf]"
+    settings = ["devices=6", "graph.kind=complete", "device.rx_power_w=0.01", "budget.harvest_joules=0"]
+    assert "neighbours that may rest" in warnings_of(with_settings(*FLAT, *settings, charges))
 
 
 @pytest.mark.parametrize("scheme", [[], SERVER], ids=["gossip", "server"])
@@ -138,7 +153,7 @@ def test_a_changing_graph_waits_only_for_the_frames_of_a_stronger_channel():
 
 def test_an_infinite_sinr_makes_a_link_free():
     run = rehearse(with_settings(*FLAT, "devices=2", f"radio.channel={__name__}:free_downhill"))
-    assert [run.joules(0), run.joules(1)] == pytest.approx([0, 6 * FRAME_J], abs=1e-300)
+    assert [run.joules(0), run.joules(1)] == [0, pytest.approx(6 * FRAME_J)]
     assert not run.total("packets_lost")
 
 
