@@ -47,7 +47,10 @@ _MEMBERS: Mapping[str, Sequence[str]] = {
     "Experiment": (),
     "TrainerCallback": ("peer",),
     "LightningCallback": ("peer",),
-    "Heard": ("device", "weight", "values", "length", "received", "delivered"),
+    "Heard": (
+        *("device", "weight", "values", "length", "received", "delivered"),
+        *("round", "age_rounds", "age_s"),
+    ),
 }
 """The members of classes of which the page does not show all."""
 

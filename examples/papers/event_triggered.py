@@ -27,7 +27,8 @@ class EventTriggered(hearsay.Method):
             self.sent = x.clone()
 
     def message(self, x, step):
-        if (x - self.sent).norm() < self.threshold / (1 + step.round / 100):
+        rests = step.decisions and not step.decisions[step.device]["sends"]  # as with an empty battery
+        if rests or (x - self.sent).norm() < self.threshold / (1 + step.round / 100):
             return None
         self.sent = x.clone()
         return x

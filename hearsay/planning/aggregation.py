@@ -14,6 +14,7 @@ from coordinator.schedule.routes.costs import Cost, LinkCosts
 from coordinator.schedule.routes.ring import ring_hops
 from coordinator.schedule.routes.tree import Tree
 from protocol.components.loader import short
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.former_fields import former_name
 from protocol.link.access.medium_access import Access
@@ -219,18 +220,19 @@ def policy_warnings(inputs: CostInputs, access: Access) -> Iterator[str]:
     setting = (
         f"policy.power = {policy.power}" if policy.kind == "none" else f"policy.kind = {short(policy.kind)}"
     )
+    unless_policy = "unless the policy lowers cpu_hz" + " or adds extra costs" * is_custom(policy.kind)
     if network.rounds is None:
         most_j, most_s = ServerReplay(inputs).worst_round()
         unless = ", or more if measured steps take longer" if experiment.device.compute == "measured" else ""
         yield (
             f"{setting}: this plan assumes sampled clients, the configured values and fixed slots, so a run "
-            f"may take more or less; unless the policy lowers cpu_hz, a round takes at most "
+            f"may take more or less; {unless_policy}, a round takes at most "
             f"{most_s:.3g} s and {most_j:.3g} J{unless}"
         )
         return
     text = (
         f"{setting}: the time and energy of a round in this plan are upper bounds, for which every device "
-        f"trains and sends with the configured values, unless the policy lowers cpu_hz"
+        f"trains and sends with the configured values, {unless_policy}"
     )
     is_analog = radio.kind == "analog"
     if is_analog or (radio.kind == "digital" and (radio.attempts > 1 or radio.rate == "adaptive")):

@@ -98,7 +98,7 @@ def plan_work(
     simulated = rehearse(experiment, network, plan, most_steps)
     in_step = _in_step(simulated)
     caps = _caps(experiment, simulated, [state.costs for state in simulated])
-    bottleneck, reason = _bottleneck(simulated, caps, experiment.rounds)
+    bottleneck, reason = _bottleneck(simulated, caps, experiment)
     return PlannedRun(
         devices=tuple(
             _work(state, most, _best(experiment, most)) for state, most in zip(simulated, caps, strict=True)
@@ -180,9 +180,10 @@ def _cut_by(state: SimulatedDevice) -> Binding | None:
 
 
 def _bottleneck(
-    simulated: Sequence[SimulatedDevice], caps: Sequence[LocalSteps], num_rounds: int
+    simulated: Sequence[SimulatedDevice], caps: Sequence[LocalSteps], experiment: Experiment
 ) -> tuple[int | None, str]:
     """Return the device that limits or delays the others, and the reason as text."""
+    num_rounds = experiment.rounds
     least = min(range(len(caps)), key=lambda device: caps[device].num_local_steps)
     limit = caps[least]
     if limit.num_local_steps < MAX_LOCAL_STEPS:
@@ -191,7 +192,8 @@ def _bottleneck(
             return least, f"its {budget} budget does not last for {num_rounds} rounds of even one local step"
         return least, f"its {budget} budget allows {number} local step{'s' * (number > 1)} per round"
     slow = max(range(len(simulated)), key=lambda device: simulated[device].busy_s)
-    if simulated[slow].busy_s > STRAGGLER_FACTOR * min(state.busy_s for state in simulated):
+    fastest_s = min(state.busy_s for state in simulated[experiment.aggregation.num_relays :])
+    if simulated[slow].busy_s > STRAGGLER_FACTOR * fastest_s:
         return (
             slow,
             f"a straggler: all others wait while it computes for {simulated[slow].busy_s:.3g} s per round",

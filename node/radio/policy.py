@@ -133,9 +133,9 @@ class DevicePolicy:
         spent_j = self._of_each(private, "energy_spent_j")
         if self._reserves.observe(levels_j, needed_j, spent_j, rests):
             self.warn_once(
-                "budget.harvest_joules: devices rested although their batteries held more than their rounds "
-                f"have cost, because a battery reserves the worst case: {'; '.join(cases)}. Avoid that case, "
-                "or add the reserve to budget.joules and capacity_joules"
+                "budget.harvest_joules: some devices rested although their batteries held more than their "
+                f"rounds have cost, because a battery reserves the worst case: {'; '.join(cases)}. Avoid "
+                "that case, or raise budget.joules and capacity_joules"
             )
 
     def values_of(self, device: int) -> dict[str, float]:

@@ -11,7 +11,7 @@ from protocol.experiment.sections.radio import Modulation
 from protocol.link.access.medium_access import Access
 from protocol.link.bit_errors import Reception
 from protocol.link.channel import LinkChannel, TransmissionKey, apply_channel, replay_channel
-from protocol.link.quality import PLANNED, Quality
+from protocol.link.quality import MAX_SINR_DB, PLANNED, Quality
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.codecs.codec import Layout
 
@@ -88,6 +88,6 @@ class Receptions:
             radio = quality.error_model(radio)
             table = table if radio.has_snr else None
         found = apply_channel(layout, radio, snr, key, seed=self._seed, receiver=self._receiver, table=table)
-        if not access.radio.has_snr:
+        if not access.radio.has_snr or quality.sinr_db >= MAX_SINR_DB:
             return found
         return Reception(found.intact, found.bit_errors, found.bad, float(snr.sum()) / snr.size)

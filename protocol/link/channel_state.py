@@ -12,13 +12,12 @@ import numpy.typing as npt
 from protocol.arrays import Bools, Floats, Ints
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
+from protocol.link.quality import MAX_SINR_DB
 from protocol.radio.link_budget import noise_dbm
 from protocol.radio.logged_values import Logged, log_values
 from protocol.random_streams import Purpose, stream
 
 _LIMITS = {"sinr_db": (-inf, inf), "ber": (0.0, 0.5), "packet_loss": (0.0, 1.0)}
-_MAX_SINR_DB = 300.0
-"""SINRs are cut to this magnitude, unless they make a link free."""
 
 
 class InvalidQuality(ValueError):
@@ -141,7 +140,7 @@ def quality_table(returned: object, state: ChannelState) -> Floats:
         raise InvalidQuality("returns no packet_loss, which radio.loss_unit = message needs")
     table = np.stack([_matrix(name, getattr(returned, name), state) for name in _LIMITS], axis=-1)
     is_free = np.isposinf(table) & radio.has_capacity_rate
-    return np.where(is_free, inf, table.clip(-_MAX_SINR_DB, _MAX_SINR_DB))
+    return np.where(is_free, inf, table.clip(-MAX_SINR_DB, MAX_SINR_DB))
 
 
 def _matrix(name: str, given: npt.ArrayLike | None, state: ChannelState) -> Floats:

@@ -9,6 +9,9 @@ import numpy as np
 from protocol.arrays import Floats
 from protocol.experiment.sections.radio import Radio
 
+MAX_SINR_DB = 300.0
+"""Higher values of a channel function count as this one, unless they make a link free."""
+
 
 class Quality(NamedTuple):
     """How a directed link differs from the planned one in a round; a value that is not given is NaN."""

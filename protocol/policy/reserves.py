@@ -27,7 +27,7 @@ def worst_cases(experiment: Experiment, *, is_private: bool = False) -> list[str
         "the lowest rate of its neighbours, since the policy reads private values": (
             is_adaptive and gossips and pays_for_waiting and is_private
         ),
-        "a message of the declared length in every gossip step": (
+        "every message, with its declared length": (
             radio.kind != "ideal" and has_irregular_messages(experiment)
         ),
         "receiving from neighbours that may rest": gossips and experiment.device.rx_power_w > 0,

@@ -120,6 +120,8 @@ class _OnAir:
         """The sum and the number of SINRs, by sender and round."""
         self._of_channel: dict[int, dict[str, float]] = {}
         self._stayed = set(run.stayed)
+        self._shares_rounds = not run.started.staleness_rounds
+        """Whether a frame belongs to the same round at both ends, since only its receiver knows the SINR."""
         self._of_method: dict[tuple[int, int], dict[str, float]] = {}
 
     def add(self, report: Report) -> None:
@@ -128,7 +130,7 @@ class _OnAir:
         if self._has_extra_costs:
             self._costs[row] |= {"extra_s": report.cost.extra_air_s, "extra_j": report.cost.extra_j}
         for sender, link in report.links.items():
-            if link.num_sinrs:
+            if link.num_sinrs and self._shares_rounds:
                 total, count = self._arrived[sender, report.round]
                 self._arrived[sender, report.round] = total + link.sinr_sum, count + link.num_sinrs
         if report.channel_values:

@@ -157,6 +157,7 @@ def _why_untrained(run: History, experiment: Experiment, device: int, lost: Coll
         rate = ", or raise radio.spectral_efficiency, the rate of that worst case" * has_lowest_rate
         idling = ", or lower device.idle_power_w" * (experiment.device.idle_power_w > 0)
         by_policy = ", or the policy never chose them" * (experiment.policy.kind != "none")
+        by_policy += " or added too much extra_j" * is_custom(experiment.policy.kind)
         cases = f" ({'; '.join(worst_cases(experiment))})" * bool(worst_cases(experiment))
         shorter = ", or let the method declare shorter messages" * is_custom(experiment.aggregation.method)
         return (

@@ -82,6 +82,8 @@ def summary_table(summary: SummaryFields) -> Table:
             f"all {summary.devices:,} isolated devices train, also the base stations, so a common data set "
             f"is split into more parts than the {summary.devices - summary.base_stations:,} of the run"
         )
+    if "isolated" in summary.compare and summary.joules_extra:
+        notes.append("isolated devices have no policy, so they pay none of its extra costs")
     if summary.transport == "memory":
         notes.append("wall-clock times are those of devices that take turns in one process")
     table = left_table(

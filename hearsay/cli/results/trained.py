@@ -95,7 +95,7 @@ def find_run(run_dir: Path, run_id: str) -> "tuple[Path, Experiment]":
 def find_trained(run_dir: Path, device: int | None, run_id: str = "") -> "tuple[Path, Experiment, int]":
     """Return folder, experiment and device of a run or its last stage; raises BadInput without a model.
 
-    device: None: that of a site folder, else 0.
+    device: None: that of a site folder, else the first that is no relay.
     """
     from protocol.host.storage.run_files import parameters_file
     from protocol.stored.site import read_site
@@ -103,7 +103,7 @@ def find_trained(run_dir: Path, device: int | None, run_id: str = "") -> "tuple[
     run_dir, experiment = find_run(run_dir, run_id)
     site = read_site(run_dir)
     if device is None:
-        device = site.device if site else 0
+        device = site.device if site else experiment.aggregation.num_relays
     if site and device != site.device:
         raise BadInput(f"--device {device}: {run_dir} is the site folder of device {site.device}")
     if not 0 <= device < experiment.devices:

@@ -27,6 +27,7 @@ X_COLUMNS = ("round", "air_s", "joules", "bytes", "tx_bytes", "wall_s")
 BANDS = ("seed", "std", "device")
 CONSENSUS = "consensus_distance"
 SINR = "sinr_db"
+_OF_EACH_ROUND = (SINR, "tx_bytes", "extra_s", "extra_j")
 _AT_END = "values at the end of each run"
 _SO_FAR = "bytes so far"
 _OF_ALL = ("joules", "bytes", "tx_bytes")
@@ -125,7 +126,9 @@ def read_curves(
         notes.append(f"curves also differ in {', '.join(unnamed)}")
     faults = fault_notes([(seed.run, seed.faults) for _, seeds in rows for seed in seeds])
     is_error = y in errors or y.endswith("loss")
-    return Curves(x, y, band, title, is_error, curves, notes, faults, rows, is_metric=y in metrics, result=result)
+    return Curves(
+        x, y, band, title, is_error, curves, notes, faults, rows, is_metric=y in metrics, result=result
+    )
 
 
 def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
@@ -225,11 +228,11 @@ def _bytes_so_far(run: History, table: pd.DataFrame, x: str) -> list[int]:
 def _result(run: History, place: float, y: str) -> tuple[Trace, str]:
     """Return one point for a run, and what it is: the last value, or NaN if the run has diverged since.
 
-    An aggregation error or a SINR is drawn anew in each round, so it gives its mean over the run instead.
+    Aggregation errors and `_OF_EACH_ROUND` vary freely between rounds, so they give their mean instead.
     """
     result = "means over all rounds" if y in ERRORS else _AT_END
-    if y.endswith(SINR) and y == (f"radio_{SINR}" if f"radio_{SINR}" in frames.rounds(run) else SINR):
-        result = "means of the values in dB over the logged rounds"
+    if y.removeprefix("radio_") in _OF_EACH_ROUND and f"radio_{y}" not in frames.rounds(run):
+        result = f"means{' of the values in dB' * y.endswith(SINR)} over the logged rounds"
     trace = _trace(run, "round", y)
     if not trace.x.size:
         return Trace(np.array([place]), np.full((3, 1), np.nan)), result

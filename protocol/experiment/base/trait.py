@@ -108,8 +108,8 @@ class Trait(Enum):
     KNOWN_CYCLES = "the cycles of a step before the first round", Reason.NOT_IMPLEMENTED
     PEAK_POWER = "a limit on the power of each transmission", Reason.NOT_IMPLEMENTED
     KNOWN_COST = "the cost of computing in advance", Reason.NOT_IMPLEMENTED
-    ANY_ENERGY = "a run without a guaranteed limit on its energy", Reason.DEFINITION
-    ANY_TIME = "a run without a guaranteed limit on its time, or on energy for idling", Reason.DEFINITION
+    ANY_ENERGY = "a run without an energy budget, or batteries with budget.harvest_joules", Reason.DEFINITION
+    ANY_TIME = "a run without a time budget, or an energy budget that pays for idling", Reason.DEFINITION
     ALL_AWAITED = "rounds that wait for the slowest device", Reason.NOT_IMPLEMENTED
     ONE_THREAD = "computing in one CPU thread, whose processor time it measures", Reason.NOT_IMPLEMENTED
     OWN_GPU = "one GPU per device", Reason.DEFINITION

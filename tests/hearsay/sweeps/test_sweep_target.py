@@ -15,7 +15,7 @@ MEANS = (0.2, None, None, 0.8, 0.6, 0.9)
 
 
 def write_log(folder, keep_every=1, **changes):
-    """Three devices pass 100 bytes to sockets, transmit 40 and spend 0.5 J in each round, and the slowest 12 s."""
+    """In each round, three devices pass 100 bytes on, transmit 40 and spend 0.5 J; the slowest takes 12 s."""
     reports = [
         make_report(
             device,

@@ -11,12 +11,14 @@ from coordinator.results.history import frames
 from coordinator.results.history.history import history
 from coordinator.results.log.totals import DeviceTotals
 from coordinator.results.summary.summary import summarise
+from hearsay.sweeps.analysis.curves import read_curves
+from hearsay.sweeps.analysis.frames import read_frames
 from protocol.errors import BadInput
 from protocol.wire.messages.from_device import Report
 from tests.node.radio.test_round_channel import CAPACITY, CROWD, NOISE_W, POLICY, received_w
 from tests.support.policies import POLICIES
 from tests.support.reach import events_of
-from tests.support.rehearsal import NUM_VALUES, rehearse, with_settings
+from tests.support.rehearsal import NUM_VALUES, SMALL, rehearse, with_settings
 
 FRAME_BYTES = 4 * (NUM_VALUES + 4)
 PAPER = ["radio.profile=paper", "radio.snr_db=10", "radio.fading=none"]
@@ -183,6 +185,43 @@ def test_no_new_column_takes_the_name_of_another():
     assert (row.sinr_db, row.tx_bytes, row.method_loss, row.extra_j) == (77, 88, 99, 11)
     assert (row.radio_sinr_db, row.radio_tx_bytes) == pytest.approx((1, FRAME_BYTES))
     assert (row.method_method_loss, row["round"], row.channel_round) == (-1, 1, 1.5)
+
+
+def test_an_infinite_sinr_is_left_out_at_any_rate():
+    links = frames.links(history_of(f"radio.channel={__name__}:free_from_first")).query("packets_sent > 0")
+    assert links.sinr_db.fillna(0).tolist() == pytest.approx([10 * bool(one) for one in links.sender])
+
+
+def test_asynchronous_rounds_have_no_sinr_of_their_own():
+    assert frames.rounds(history_of("aggregation.staleness_rounds=1")).sinr_db.isna().all()
+
+
+def names_values_like_columns(state):
+    values = {"run": 3, "seed": 77, "sinr_db": state.round}
+    return hearsay.Decision(sends=state.round < 3, values=values)
+
+
+def test_tables_give_means_over_rounds_and_keep_the_values_of_a_policy(tmp_path):
+    settings = {
+        "rounds": 4,
+        "radio.profile": "paper",
+        "radio.snr_db": 10,
+        "radio.fading": "none",
+        "policy.kind": names_values_like_columns,
+        "transport.kind": "memory",
+    }
+    runs = [
+        hearsay.run(SMALL, settings | {"seed": seed}, out=tmp_path / str(seed), progress=False)
+        for seed in (0, 1)
+    ]
+    folders = [run.folder for run in runs]
+    expected = {"sinr_db": 3, "radio_sinr_db": 10, "tx_bytes": 0.75 * runs[0].rounds.tx_bytes.max()}
+    for column, mean in expected.items():
+        found = read_curves(folders, x="", y=column, band="seed")
+        assert found.curves[0].mean == pytest.approx([mean])
+        assert ("end of each run" in found.result) == (column == "sinr_db")
+    exported = read_frames(folders).rounds
+    assert (set(exported.seed), set(exported.logged_seed), set(exported.logged_run)) == ({0, 1}, {77}, {3})
 
 
 def test_only_numbers_can_be_logged():
