@@ -32,8 +32,10 @@ if TYPE_CHECKING:  # a script that runs alone loads none of these
 
     from node.connecting import Session
     from node.control.supervisor import Supervisor
+    from node.script.epochs.loop import EpochLoop
     from node.script.first_rank.link import RankLink
     from node.script.first_rank.rounds import RankRounds
+    from node.script.joining import JoinArguments
     from node.script.rounds import ScriptRounds
 
     _Part = torch.nn.Module | torch.nn.Parameter
@@ -67,6 +69,7 @@ class Peer:
         self.num_ranks = 1
         """Number of processes of this device."""
         self._rounds: ScriptRounds | RankRounds | None = None
+        self._arguments: JoinArguments | None = None
         self._can_average_exactly = False
         self._may_rest = False
         self._is_timed = False
@@ -82,6 +85,7 @@ class Peer:
         """Number of finished rounds; a script that was restarted continues at that of its neighbours."""
         if self._rounds is None or self._is_preempted:
             return self._steps_alone // self._local_steps
+        self._rounds.note_round_read()
         return self._rounds.round
 
     @property
@@ -192,6 +196,44 @@ class Peer:
             given = {str(name): value for one in named for name, value in one.items()}
             with explained():
                 self._open(logs=True).log(given | metrics)
+
+    def epochs(self, num_epochs: int, *objects: object) -> Iterator[int]:
+        """Count the epochs of a loop like `range`, and make the loop resumable. All devices must call it.
+
+        After each epoch, it calls `average`, and stores the model, the optimisers of `join`, the global
+        random generators, the peer and the objects. A resumed run continues with the bits of an uninterrupted
+        one. If the script runs alone, or with `runtime.checkpoint_every = 0`, it only counts.
+
+        Args:
+            num_epochs: The number of epochs of the whole run.
+            *objects: Whatever else the loop changes: objects with `state_dict` and `load_state_dict`, such as
+                a scheduler, random generators, tensors, and dicts or lists of values. They are restored in
+                place.
+
+        Raises:
+            BadInput: An object cannot be restored, or the script has taken steps before.
+            SystemExit: The run was stopped. The exit code is 3.
+        """
+        if not hasattr(num_epochs, "__index__"):
+            line = (
+                f"peer.epochs: the first argument is a {type(num_epochs).__name__}; pass the number of epochs"
+            )
+            raise _in_one_line(BadInput(line))
+        loop = None
+        if self._arguments and not self._is_alone:
+            from node.script.epochs.loop import EpochLoop
+
+            with self._leaving_on_error():
+                given = [one for one in objects if one is not self and one is not None]
+                loop = EpochLoop.begin(self._open(), self._arguments, given, int(num_epochs))
+        return self._count_epochs(loop, num_epochs)
+
+    def _count_epochs(self, loop: EpochLoop | None, num_epochs: int) -> Iterator[int]:
+        for epoch in range(loop.epoch if loop else 0, num_epochs):
+            yield epoch
+            if loop and not (self._is_alone or self._is_closed):
+                with self._leaving_on_error():
+                    loop.end_epoch()
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint, as tensors and plain values.
@@ -416,6 +458,7 @@ def join(
         arguments = JoinArguments(model, optimiser, shown, optimiser_state, num_samples)
         peer._rounds, info = stack.enter_context(join_run(*run, arguments, terminated))
         peer._stack = stack.pop_all()
+    peer._arguments = arguments
     peer.device = info.device
     peer.num_devices = info.sharding.devices
     peer.rank = peer._rounds.group.rank

@@ -68,8 +68,8 @@ class Stored(Protocol):
     def find(self, folder: Path | None) -> StoredRounds | None:
         """Look for it in the device's own folder."""
 
-    def restore_(self) -> None:
-        """Load it, if there is one."""
+    def restore_(self, start: Start) -> None:
+        """Load it, if there is one and the start asks for that."""
 
 
 @dataclass(frozen=True)
@@ -279,7 +279,7 @@ def take_part(
         def take_first_model(membership: Membership) -> None:
             """Give all devices the weights of the source: a script may have drawn its own without a seed."""
             if stored:
-                stored.restore_()
+                stored.restore_(start)
             if not start.handover or has_returned(start):
                 return
             with on_progress(heartbeats.advance):

@@ -73,6 +73,8 @@ class Recorder:
         self._rounds: RoundLog | None = None
         """None before the start."""
         self._num_printed = 0
+        self._resumed: set[int] = set()
+        """Scripts that continue an interrupted run, until the log has a new round of theirs."""
 
     @property
     def has_started(self) -> bool:
@@ -123,6 +125,11 @@ class Recorder:
             self.note(point.resumed(pids=started.pids, absent=started.absent))
             if self._launcher_warnings:
                 self.note(Warned(device=min(ready), warnings=self._launcher_warnings))
+            self._resumed = {
+                device
+                for device, one in ready.items()
+                if point.is_open and not (one.stored and one.stored.epochs)
+            }
             if point.is_open and not any(one.stored for one in ready.values()):
                 sys.stderr.write(
                     "hearsay: no stored model is restored, so the scripts start from their own weights; the "
@@ -166,13 +173,22 @@ class Recorder:
     def report(self, report: Report, line: bytes, sample: bytes) -> bool:
         """Record a report; return whether it is new."""
         if self._rounds is not None and self._folder.is_rewinding:
-            try:  # devices without a path between them may continue at different rounds
-                self._folder.continue_at(max(report.round, self._roster.first_round))
+            first_rounds = self._roster.first_reports  # they differ between devices without a path
+            if first_rounds.get(report.device) != report.round:
+                first_rounds = {report.device: report.round}
+            try:
+                self._folder.continue_at(first_rounds)
             except OSError as error:
                 lost = f"the log keeps the earlier results of repeated rounds ({error.strerror})"
                 self.note(Warned(device=report.device, warnings=(lost,)))
             self._begin_rounds()
-        return self._rounds is not None and self._rounds.add(report, line, sample)
+        is_new = self._rounds is not None and self._rounds.add(report, line, sample)
+        if report.device in self._resumed and (is_new or report.metrics):
+            self._resumed.remove(report.device)
+            if not is_new:
+                lost = "a resumed script repeats rounds that the log keeps, so their new metrics are left out"
+                self.note(Warned(device=report.device, warnings=(lost,)))
+        return is_new
 
     def left(self, member: Member) -> None:
         """Record that a device has left before the last round."""
@@ -253,7 +269,7 @@ class Recorder:
         without_model = tuple(m.device for m in self._roster.members if m.lacks_model)
         self._folder.history.influence.close()  # a late device reports rounds that were already measured
         warnings = late_warnings(self._folder.history, experiment, of_scores=self._view.shows_scores)
-        warnings += missing_models(without_model, experiment)
+        warnings += missing_models(without_model)
         with suppress(BadInput):  # the summary names a damaged record, once the end is in the log
             warnings += spent_budgets(privacy_spent(self._folder.path, experiment), experiment)
         for warning in warnings:

@@ -138,6 +138,8 @@ class Roster:
         self._checkpoints = CheckpointSchedule.of(experiment)
         self.first_round = self.resumes_at.rounds
         """The round with which the devices begin."""
+        self.first_reports: dict[int, int] = {}
+        """The first round that each device will report, unless a script loads a checkpoint of its own."""
         self._scheduler = AllReduceScheduler(
             experiment, network, self.packet_errors, self.resumes_at.scheduled
         )
@@ -148,6 +150,7 @@ class Roster:
             self.members,
             self._scheduler.cost_estimates,
             relay=self.relay,
+            logged=self.resumes_at.logged,
         )
         self._routes = RouteReport(experiment.devices, self.relay.url if self.relay else "")
         self._returns = Returns(self.run_dir, self._starts)
@@ -522,6 +525,11 @@ class Roster:
     def _start(self, first: list[Member], handover: Handover, now_s: float) -> list[OutgoingMessage]:
         """Begin the rounds with these devices; the others count as lost."""
         ready = [m.ready for m in first if m.ready is not None]
+        if self.experiment.has_script and self.num_parameters not in (0, ready[0].num_parameters):
+            raise BadInput(
+                f"{self.run_dir}: its model has {self.num_parameters:,} shared values, and that of the "
+                f"scripts {ready[0].num_parameters:,}; resume with the command and options of the first start"
+            )
         sizes = {m.device: r.num_samples for m, r in zip(first, ready, strict=True)}
         self._begin_with([sizes.get(d, 0) for d in range(self.experiment.devices)], ready[0].flops_per_sample)
         places = on_networks(self._scheduler.begin(ready[0]), (one.network for one in ready))
@@ -549,7 +557,10 @@ class Roster:
             self._data.admit(device)
             start = self._starts.of(device, places.get(device), handover.resume_of(device))
             messages.append(OutgoingMessage(member.peer, start))
-            self.first_round = max(self.first_round, start.resume.rounds if start.resume else 0)
+            rounds = self.first_reports[device] = start.resume.rounds if start.resume else 0
+            if start.handover and start.handover.epoch and member.ready and member.ready.stored:
+                rounds, self.first_reports[device] = member.ready.stored.epochs[start.handover.epoch]
+            self.first_round = max(self.first_round, rounds)
         for member in absent:
             messages += self._announce_death(member)
         return messages + (self._reset_corrections() if absent and self.resumes_at.rounds else [])

@@ -4,9 +4,12 @@ import shlex
 from pathlib import Path
 
 from coordinator.launch.containers import ContainerDevices
-from coordinator.launch.invited import InvitedLauncher
+from coordinator.launch.invited import InvitedLauncher, launcher_to_resume
 from coordinator.launch.launcher import Launcher, LocalLauncher
 from coordinator.launch.scripts.launcher import ScriptLauncher
+from coordinator.launch.scripts.user_script import read_record
+from protocol.experiment.files.stages import stage_folders
+from protocol.stored.reading import stored_experiment
 
 
 def how_to_resume(folder: Path, launcher: Launcher) -> str:
@@ -21,6 +24,19 @@ def how_to_resume(folder: Path, launcher: Launcher) -> str:
     if isinstance(launcher, ContainerDevices):
         return resume_in_containers(folder)
     return f"to continue the run, repeat the command with --resume --out {shlex.quote(str(folder))}"
+
+
+def resume_command(folder: Path) -> str:
+    """Return the command for a run of which only the folder is known; raises BadInput."""
+    name = shlex.quote(str(folder))
+    if stage_folders(folder):
+        return f"hearsay run FILE --out {name} --resume"
+    if record := read_record(folder):
+        return f"hearsay resume {name} -- {shlex.join(record.command)}"
+    is_invited = isinstance(launcher_to_resume(folder, LocalLauncher()), InvitedLauncher)
+    if stored_experiment(folder).has_script and not is_invited:
+        return f"repeat the command that started it, with --resume --out {name}"
+    return f"hearsay resume {name}"
 
 
 def resume_in_containers(folder: Path) -> str:

@@ -101,6 +101,7 @@ class SiteLog:
             schema_hash=ready.schema_hash,
             fingerprint=ready.fingerprint,
             num_test=ready.num_test,
+            repeats_epoch=start.handover is not None and start.handover.epoch is not None,
             started=started.model_copy(
                 update={"warnings": tuple(lines), "flops_per_sample": start.flops_per_sample}
             ),

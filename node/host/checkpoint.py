@@ -35,6 +35,7 @@ _TYPES: dict[str, tuple[type, Callable[[Any], object], Callable[[Any], object]]]
     "set": (set, list, set),
     "frozenset": (frozenset, list, frozenset),
     "deque": (deque, lambda v: [list(v), v.maxlen], lambda p: deque(*p)),
+    "counter": (Counter, dict, Counter),
     "bytes": (bytes, bytes.hex, bytes.fromhex),
     "complex": (complex, str, complex),
     "dtype": (torch.dtype, str, _DTYPES.__getitem__),
@@ -150,7 +151,8 @@ def _without_tensors(value: object, tensors: dict[str, torch.Tensor]) -> object:
             name = str(len(tensors))
             tensors[name] = value.detach()
             return {"tensor": name}
-        case Mapping():  # JSON has no keys but strings, and optimisers have numbers
+        # JSON has no keys but strings, and optimisers have numbers.
+        case Mapping() if not isinstance(value, Counter):
             return {"items": [[pack(key), pack(one)] for key, one in value.items()]}
         case list():
             return [one if type(one) is int else pack(one) for one in value]  # most are words of generators

@@ -1,9 +1,10 @@
 """What the radio of a device counted and spent in one round, and its form in a report."""
 
 from dataclasses import dataclass
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from protocol.link.budgets.energy_ledger import Ledger
+from protocol.radio.hardware import Hardware
 from protocol.wire.link_counts import RunningCounts
 from protocol.wire.messages.from_device import LinkReport, RoundCost
 
@@ -31,6 +32,17 @@ class Tally(NamedTuple):
     values_out_of_range: int
     has_bytes: bool
     """False with an analog radio, whose amplitudes are no bytes."""
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return it as plain values."""
+        counters = {device: vars(one) for device, one in self.counters.items()}
+        return self._asdict() | {"ledger": self.ledger.state_dict(), "counters": counters}
+
+    @classmethod
+    def of_state(cls, hardware: Hardware, state: dict[str, Any]) -> "Tally":
+        """Return the tally with such a state."""
+        counters = {device: LinkCounters(**one) for device, one in state["counters"].items()}
+        return cls(**state | {"ledger": Ledger.of_state(hardware, state["ledger"]), "counters": counters})
 
     def link_reports(self) -> dict[int, LinkReport]:
         """Return the counters and costs of each link."""

@@ -78,8 +78,9 @@ class Reporter:
         has_own_test: bool = False,
         has_coordinator: bool = False,
     ) -> None:
-        self._has_coordinator = has_coordinator
-        self._latest = {} if latest is None else latest
+        self.has_coordinator = has_coordinator
+        self.latest = {} if latest is None else latest
+        """The last reported value of each metric."""
         self._welcome = welcome
         self._control = control
         self._model = model
@@ -179,10 +180,10 @@ class Reporter:
 
     def send(self, pending: PendingReport, metrics: dict[str, float]) -> None:
         """Send the report of a round, with the metrics that were measured after it."""
-        if self._has_coordinator and len(metrics) > FEW_METRICS:
+        if self.has_coordinator and len(metrics) > FEW_METRICS:
             metrics = self._fitting(metrics)
         warnings = take_warnings()
-        self._latest.update(metrics)
+        self.latest.update(metrics)
 
         def build() -> Report:
             report = pending.build(metrics)

@@ -17,6 +17,16 @@ CALL_NAMES = {
     Call.EXACT: "peer.average(exact=True)",
     Call.LEAVE: "the end of its loop",
 }
+AT_EPOCH = 2**36
+"""At the end of an epoch of `peer.epochs`, a device announces its number plus this one as its steps."""
+IN_EPOCHS = 2 * AT_EPOCH
+"""Its other calls add this to the steps. A meeting shows the maximum, and so whether all end an epoch."""
+
+
+def epoch_of(meeting: Meeting) -> int | None:
+    """Return the epoch that all devices with `peer.epochs` have ended, if they have met for that."""
+    num_steps = max(num_steps for num_steps, _ in meeting.callers.values())
+    return num_steps - AT_EPOCH if AT_EPOCH <= num_steps < IN_EPOCHS else None
 
 
 def require_exact_average(experiment: Experiment) -> None:
@@ -44,19 +54,19 @@ class ScriptCalls:
         if self.reducer.activity is Activity.TRAINING:
             self.reducer.activity, self.reducer.active_since = activity, self.reducer.position.round
 
-    def call(self, call: Call, value: float = 0.0) -> float:
-        """Wait until a call is served, and return the mean of its values; raises Leave."""
+    def call(self, call: Call, value: float = 0.0) -> Meeting | None:
+        """Wait until a call is served; None if a finished device need not wait. Raises Leave."""
         may_leave = self.reducer.activity is Activity.FINISHED
         while True:
             outcome = self.meet(call, value)
             if isinstance(outcome, Meeting):
                 if min(outcome.callers) is call:
                     self._name_absent(call, outcome)
-                    return outcome.mean
+                    return outcome
             else:
                 activities = {notice.activity for notice in outcome.values()}
                 if may_leave and Activity.TRAINING in activities and Activity.COLLECTIVE not in activities:
-                    return value  # loops of whole rounds continue without a finished device
+                    return None  # loops of whole rounds continue without a finished device
                 if call is not Call.LEAVE and self._is_new("follows"):
                     ahead = min(device for device, one in outcome.items() if one.status is Status.PASSED)
                     say(
@@ -68,8 +78,11 @@ class ScriptCalls:
 
     def _name_absent(self, call: Call, meeting: Meeting) -> None:
         """Name a device in another call; one with fewer steps may only have a shorter loop."""
+        own_steps = meeting.callers[call][0]
         for other, (num_steps, device) in meeting.callers.items():
-            has_omitted = num_steps >= meeting.callers[call][0]
+            if own_steps >= AT_EPOCH and (num_steps < AT_EPOCH or own_steps < IN_EPOCHS):
+                continue  # it waits for the next epoch, or has left a loop that this one continues
+            has_omitted = num_steps >= own_steps
             if other is not call and self._is_new((other, call, has_omitted)):
                 line = f"device {device} reached {CALL_NAMES[other]} while others called {CALL_NAMES[call]}"
                 if has_omitted:

@@ -33,6 +33,7 @@ from node.script.overlap import OverlappedRounds
 from node.script.overrun import Overrun
 from node.script.plain_torch import plain_torch
 from node.script.rest import Rest
+from node.script.restart_watch import RestartWatch
 from node.script.rounds import ScriptRounds
 from node.script.shard_record import Position, shard_record
 from node.script.start_terms import start_terms, store_processor_
@@ -111,7 +112,8 @@ def _run_script(
         say(f"device {welcome.device} has {size:,} samples, the sum of num_samples over its ranks")
     position = Position(welcome.device, Sharding.of(experiment), all_ranks.rank, all_ranks.size)
     shard_record().confirm(position, may_be_whole=ranks is not None)
-    stored = StoredModel(welcome, model, can_continue=not place.has_read_experiment)
+    watch = RestartWatch(optimisers)
+    stored = StoredModel(welcome, model, can_continue=not place.has_read_experiment, watch=watch)
     life_cycle = take_part(
         replace(session, welcome=welcome),
         model,
@@ -158,8 +160,7 @@ def _run_script(
             may_drop=is_restart,
         )
         kind = OverlappedRounds if experiment.overlap_steps else ScriptRounds
-        rounds = kind(experiment, averager, model, steps, reporter, checks, group, terminated)
-        rounds.stored = stored
+        rounds = kind(experiment, averager, model, steps, reporter, checks, stored, group, terminated)
         rounds.overrun = Overrun(averager, steps) if is_restart else None
         if not place.is_site:  # a site stores its model once, with the final score
             rounds.save = partial(save_parameters, model, participant.welcome, participant.files)
@@ -193,7 +194,7 @@ def _run_script(
     if not is_stopped:
         require_exchange(done, place.folder)
         if not done.lacks_model:
-            stored.remove()
+            stored.remove(is_site=place.is_site)
     if ending is not None:
         raise ending
 

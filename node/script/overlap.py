@@ -6,6 +6,7 @@ from typing import Any
 
 import torch
 
+from node.aggregation.collective.calls import Meeting
 from node.host.checkpoint import State
 from node.host.pieces import in_pieces
 from node.overlap import BackgroundExchange
@@ -40,10 +41,10 @@ class OverlappedRounds(ScriptRounds):
             with self._heartbeat_thread, self._heartbeats, plain_torch():
                 self._apply_()
 
-    def average(self, *, exact: bool) -> None:
+    def average(self, *, exact: bool) -> Meeting | None:
         """Apply the last exchange, end the round, and wait for all devices."""
         self.apply_exchange()
-        super().average(exact=exact)
+        return super().average(exact=exact)
 
     def mean(self, value: float) -> float:
         """Return the mean of a number over all devices."""

@@ -1,8 +1,8 @@
 """The rounds of a device whose local steps are a user's script: `ScriptRounds.step`."""
 # See docs/decisions/0080-a-script-runs-the-same-round.md
 
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from threading import Event
 from typing import Any
 
@@ -18,7 +18,7 @@ from node.learning.task import numbers_in
 from node.planner import LocalWork
 from node.records.outputs import LocalUpdate, Reporter
 from node.script.beginning import Beginning, announce_late
-from node.script.calls import CALL_NAMES, ScriptCalls, require_exact_average
+from node.script.calls import AT_EPOCH, CALL_NAMES, IN_EPOCHS, ScriptCalls, epoch_of, require_exact_average
 from node.script.checks.checks import Checks
 from node.script.checks.ranks import RankChecks
 from node.script.final_weights import FinalWeights
@@ -37,11 +37,12 @@ from node.script.snapshot import snapshot
 from node.script.start_terms import StartTerms
 from node.script.stored_model import StoredModel
 from node.transport.transport import PeerLost
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import server_assigns_work
 from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
-from protocol.wire.notice import Activity, Notice
+from protocol.wire.notice import Activity, Notice, Position
 from protocol.wire.training_metrics import split_metrics
 
 MAX_SHARE_HELD = 1 / 3
@@ -59,6 +60,7 @@ class ScriptRounds:
         steps: LocalSteps,
         reporter: Reporter,
         checks: Checks,
+        stored: StoredModel,
         group: Group,
         terminated: Event,
     ) -> None:
@@ -107,14 +109,27 @@ class ScriptRounds:
         self.first_step: FirstStep | None = None
         """It calls `before_first_step`, unless several ranks have to do so together."""
         self.save: Callable[[], object] = tuple
-        self.stored: StoredModel | None = None
+        self.stored = stored
+        self._announced_steps: int | None = None
+        """What a call of `peer.epochs` announces in place of the device's steps."""
         self.overrun: Overrun | None = None
         """Drops the steps of a restarted script after its neighbours have ended; None for other scripts."""
 
     @property
     def round(self) -> int:
         """The value of `peer.round`: the exchanged rounds, and those that a restarted script has dropped."""
-        return self.rounds_done + (self.overrun.num_rounds if self.overrun else 0)
+        dropped = self.overrun.num_rounds if self.overrun else 0
+        return self.rounds_done - self.stored.uncounted_rounds + dropped
+
+    def note_round_read(self) -> None:
+        """Note that the script has read `peer.round`."""
+        self.stored.watch.note_position()
+
+    def on_first_rank(
+        self, name: str, run: Callable[["ScriptRounds", list[float]], object], value: float = 0
+    ) -> Any:  # noqa: ANN401
+        """Return a function of these rounds and of the value of each rank, as `RankRounds` does."""
+        return run(self, [value])
 
     def begin(self, round_: int, *, has_returned: bool, terms: StartTerms) -> None:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
@@ -134,9 +149,11 @@ class ScriptRounds:
         with suppress(Leave), self._heartbeat_thread, plain_torch():  # the next call of the peer raises it
             self._accept_loaded_weights()
             self._checks.before_first_step()
+            self.stored.watch.before_first_step()
 
     def _accept_loaded_weights(self) -> None:
         if self._beginning and not self._beginning.has_checkpoint and self._checks.has_other_weights():
+            self.stored.watch.note_position()
             self._beginning.accept_weights(self._steps.keep_start)
             self._steps.prepare_steps()
             self._checks.restart()
@@ -145,6 +162,7 @@ class ScriptRounds:
         """Count a local step; return whether it has ended a round."""
         if self._beginning and not (self.trains or self._steps.number) and self._checks.skips_steps:
             self.before_first_step()  # no optimiser will announce it in this round
+        self.stored.watch.has_stepped = True
         self._steps.add(loss, num_samples)
         self._after_step()
         if self._steps.position < self._steps.per_round:
@@ -154,6 +172,7 @@ class ScriptRounds:
                 if self.group.size == 1:  # several ranks agree on it at the end of the round
                     raise
             return False
+        self.stored.watch.add_round()
         self._ranks.compare_replicas()
         with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             if self.overrun and self.overrun.drop_steps():
@@ -228,7 +247,7 @@ class ScriptRounds:
                 "peer.average(exact=True) before an evaluation sends the newest one to all clients"
             )
 
-    def average(self, *, exact: bool) -> None:
+    def average(self, *, exact: bool) -> Meeting | None:
         """End the round, and wait for all devices; raises BadInput if it cannot be exact."""
         if exact:
             require_exact_average(self._experiment)
@@ -239,8 +258,9 @@ class ScriptRounds:
             self._drop_overrun()
             if self._steps.number:
                 self._end_steps()
-            self._calls.call(Call.EXACT if exact else Call.AVERAGE)
+            meeting = self._calls.call(Call.EXACT if exact else Call.AVERAGE)
             self._steps.take_up()
+        return meeting
 
     def _drop_overrun(self) -> None:
         if self.overrun and self._steps.number:
@@ -253,7 +273,8 @@ class ScriptRounds:
         self._steps.interrupt()
         with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             self._calls.announce(Activity.COLLECTIVE)
-            return self._calls.call(Call.MEAN, value)
+            meeting = self._calls.call(Call.MEAN, value)
+        return meeting.mean if meeting else value
 
     def close(self) -> None:
         """End an unfinished round, and take part in the closing rounds and the calls of other devices."""
@@ -262,6 +283,7 @@ class ScriptRounds:
             with suppress(Terminated):  # the model is final
                 self._heartbeat_thread.check()
             return
+        self._require_stored_epoch()
         with plain_torch():
             has_chosen = any(self.group.gather(any(self._checks.find_other_weights())))
         with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
@@ -280,8 +302,10 @@ class ScriptRounds:
             if self._steps.number:
                 self._end_steps()
             try:
-                self._calls.call(Call.LEAVE)
+                if meeting := self._calls.call(Call.LEAVE):
+                    self.stored.note_cut(meeting.cut)
             except (Leave, PeerLost):  # between two exchanges, this script has its final model
+                self.stored.note_cut(-1)
                 if aggregation.final_average or reducer.position.round > self.rounds_done:
                     raise
             self._closed_at = self.rounds_done
@@ -304,6 +328,8 @@ class ScriptRounds:
             if is_training := self._scored_after is None:
                 self._check_final_model(is_stopped=is_stopped)
             self._reports.send()
+            if self.rounds_done and not is_stopped:
+                self._reports.warn_of_unsent_metrics()
             if is_training and not is_stopped:
                 self._averager.end(self.rounds_done, leaves=True)
 
@@ -319,7 +345,7 @@ class ScriptRounds:
 
     def _store(self) -> None:
         """Store the model for a resume, without the steps of this round if a copy from before them exists."""
-        if self.stored and not self._is_stale and self._scored_after is None:
+        if not self._is_stale and self._scored_after is None:
             self.stored.save(self._averager, self.rounds_done, self._exchanged_x)
 
     @property
@@ -346,9 +372,8 @@ class ScriptRounds:
                 self._accept_loaded_weights()
         self._steps.interrupt()
         self._model.gather_()
-        if self.stored:
-            with plain_torch():
-                self.stored.note_own_checkpoint(self._averager, self.rounds_done, self._exchanged_x)
+        with plain_torch():
+            self.stored.note_own_checkpoint(self._averager, self.rounds_done, self._exchanged_x)
         return plain_state(self._state(), self._new_forms)
 
     def _state(self) -> State:
@@ -369,6 +394,7 @@ class ScriptRounds:
         averager = self._averager
         model = self._model
         state = read_state(plain, self._experiment, model, self.group.rank)
+        self.stored.watch.note_checkpoint()
         with self._heartbeat_thread, self._heartbeats, plain_torch():
             model.gather_(trained=False)
             if self._received is not None:  # the run has gone on, and the neighbour's model is newer
@@ -377,11 +403,120 @@ class ScriptRounds:
                 self._checks.restart()
                 return True
             require_own_state(state, self._experiment, averager.peers.device)
-            if self._beginning:
-                self._beginning.has_checkpoint = True
-            self._begin_saved_round(state)
-            self._load_steps(state)
+            self._load(state)
         return True
+
+    def _load(self, state: State) -> None:
+        self.stored.uncounted_rounds = 0
+        if self._beginning:
+            self._beginning.has_checkpoint = True
+        self._begin_saved_round(state)
+        self._load_steps(state)
+
+    def begin_epochs(self) -> tuple[str, int, int] | None:
+        """Return the device's folder, its number and its own epoch; None if the run cannot be continued."""
+        stored = self.stored
+        if stored.epoch_files is None:
+            return None
+        if stored.uses_epochs or stored.watch.has_stepped:
+            raise BadInput(
+                "peer.epochs: cannot restore a second loop, or steps before its own; take all steps in one "
+                "loop, and choose their kind by the epoch"
+            )
+        stored.uses_epochs = True
+        self.overrun = None  # a restarted script gets the epoch of the others
+        self._calls.announce(Activity.COLLECTIVE)
+        self._reports.keep_recent()
+        return str(stored.epoch_files.folder.absolute()), stored.epoch_files.device, max([0, *stored.epochs])
+
+    def find_epoch(self, num_epochs: int) -> tuple[int, bool]:
+        """Return the epoch with which the loop begins, and whether the devices now store it."""
+        stored = self.stored
+        epoch = max([0, *stored.epochs])
+        if stored.epochs or self._received is not None:
+            stored.watch.note_checkpoint()
+        if self._received is not None:
+            return self._wait_for_epoch(epoch, num_epochs)
+        if stored.lacks_common_epoch:
+            warn("the devices have stored no common epoch, so all continue from the newest model, inexactly")
+            return self.end_epoch(epoch) or epoch, True
+        if stored.is_exact:
+            self._load_epoch()
+            say(f"device {self._averager.peers.device} continues after epoch {epoch}, at round {self.round}")
+        return epoch, False
+
+    def _wait_for_epoch(self, own: int, num_epochs: int) -> tuple[int, bool]:
+        """Follow the rounds of a running run without steps, until its devices end an epoch or their loops."""
+        reducer = self._calls.reducer
+        with self._announcing(0), self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
+            while True:
+                meeting = self._meet(Call.LEAVE, 0.0)
+                if not isinstance(meeting, Meeting):
+                    self._follow()
+                elif epoch := epoch_of(meeting):
+                    return epoch, True
+                elif meeting.callers.keys() == {Call.LEAVE}:
+                    if meeting.callers[Call.LEAVE][0]:
+                        return num_epochs, False
+                    if reducer.position.round != reducer.joined_round:
+                        return own, False  # no other device is left
+                    self._follow()  # they may have made the calls of this round without it
+
+    def end_epoch(self, epoch: int) -> int | None:
+        """End the round, and wait for all devices; return the newest epoch, unless one has left its loop."""
+        with self._announcing(AT_EPOCH + epoch):
+            meeting = self.average(exact=False)
+        assert meeting is not None
+        self.stored.note_cut(meeting.cut)
+        return epoch_of(meeting)
+
+    @contextmanager
+    def _announcing(self, num_steps: int) -> Iterator[None]:
+        self._announced_steps = num_steps
+        try:
+            yield
+        finally:
+            self._announced_steps = None
+
+    @property
+    def optimisers_in_use(self) -> list[torch.optim.Optimizer]:
+        """Those that have changed averaged parameters."""
+        return self._checks.optimisers_in_use
+
+    def store_epoch(self, epoch: int) -> None:
+        """Store all that the device's further rounds and results depend on."""
+        self._steps.interrupt()
+        with self._heartbeat_thread, self._heartbeats, plain_torch():
+            self._model.gather_(trained=False)
+            reports = self._reports.state_dict()
+            state = {
+                "peer": self._state(),
+                "reports": reports,
+                "first_report": min((one["round"] for one in reports["reports"]), default=self.rounds_done),
+                "checks": self._checks.state_dict(),
+                "call": self._calls.reducer.position.call,
+                "progress": [self._steps_missed, self._num_followed, self._has_rested, self._is_stale],
+            }
+            self.stored.save_epoch(self._averager, epoch, self.rounds_done, state)
+
+    def _load_epoch(self) -> None:
+        with self._heartbeat_thread, self._heartbeats, plain_torch():
+            state = self.stored.read_epoch_()
+            self._model.gather_(trained=False)
+            self._load(state["peer"])
+            self._checks.load_state_dict(state["checks"])
+            self._reports.load_state_dict(state["reports"], self._averager.radio.hardware)
+            self._calls.reducer.move_to(Position(self.rounds_done, state["call"]))
+            self._steps_missed, self._num_followed, self._has_rested, self._is_stale = state["progress"]
+            self._averager.peers.bytes_sent()  # those of this process's start belong to no round
+
+    def _require_stored_epoch(self) -> None:
+        """Refuse a script that would begin anew, and so replace the stored epochs."""
+        if self.stored.is_exact:
+            raise BadInput(
+                f"the run was stopped after epoch {self.stored.epochs[-1]} of peer.epochs, which this script "
+                "has not called; resume with the script of the first start, or begin a new run"
+            )
 
     def _load_steps(self, state: State) -> None:
         self._steps.load_state_dict(state)
@@ -418,7 +553,7 @@ class ScriptRounds:
             else self._opening.begin_round(self.rounds_done)
         )
         self._is_stale = self._is_client and work.rests and self.rounds_done > 0
-        if self.stored and not self._is_stale:
+        if not self._is_stale:
             self.stored.save_if_due(averager, self.rounds_done)
         self._opened_round = self.rounds_done
         return work
@@ -441,6 +576,8 @@ class ScriptRounds:
         if call >= Call.EXACT:
             model.gather_(trained=False)
         num_steps = self.rounds_done * self._steps.per_round - self._steps_missed + self._steps.position
+        if self.stored.uses_epochs:
+            num_steps = IN_EPOCHS + num_steps if self._announced_steps is None else self._announced_steps
         averager.watch.lap("train")
         self._waits.begin(CALL_NAMES[call])
         with self._opening.postponed():
@@ -508,6 +645,7 @@ class ScriptRounds:
     def _end_beginning(self) -> None:
         """Before the first exchange, settle which weights the script has started from."""
         if self._beginning:
+            self._require_stored_epoch()
             if not self._steps.number and self._checks.is_idle:
                 self._accept_loaded_weights()
             self._beginning.end(self.rounds_done)

@@ -1,12 +1,14 @@
 """The model that Hearsay stores for a script, so that a run can continue after all its devices have stopped.
 
-Each device keeps one file. At the next start, the one with the most rounds becomes the first model of all.
+At the next start, the one with the most rounds becomes the first model of all. With `peer.epochs`, a device
+instead stores its whole state after each epoch, and all continue exactly from the newest common one.
 """
 # See docs/decisions/0340-scripts-continue-from-the-newest-model.md
 
 from contextlib import suppress
 from math import sqrt
 from pathlib import Path
+from time import monotonic
 
 import torch
 
@@ -14,25 +16,34 @@ from node.averager import Averager
 from node.host.checkpoint import DamagedCheckpoint, State, read_checkpoint, write_checkpoint
 from node.host.processor import CPU
 from node.radio.packets import is_finite
+from node.script.epochs.files import EpochFiles
 from node.script.model import ScriptModel
+from node.script.restart_watch import RestartWatch
+from protocol.errors import BadInput
 from protocol.host.notes import say, warn
+from protocol.host.storage.checksums import is_intact
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import script_checkpoint_file
-from protocol.wire.messages.from_coordinator import FirstModel, Welcome
+from protocol.wire.messages.from_coordinator import FirstModel, Start, Welcome
 from protocol.wire.messages.from_device import StoredRounds
 
 SAMPLE_SIZE = 4096
 MAX_CHECKPOINT_DISTANCE = 0.9
 """Weights are a checkpoint below this distance from the stored model, with the run's first model at 1."""
+STOP_WALL_S = 60.0
+"""The loss of a device may be the beginning of a stop of all. Its epochs are kept for so long after it."""
 
 
 class StoredModel:
     """The stored model of one device in one run."""
 
-    def __init__(self, welcome: Welcome, model: ScriptModel, *, can_continue: bool) -> None:
+    def __init__(
+        self, welcome: Welcome, model: ScriptModel, *, can_continue: bool, watch: RestartWatch | None = None
+    ) -> None:
         """can_continue: whether a later process can belong to the same run, unlike under torchrun."""
         self._welcome = welcome
         self._model = model
+        self.watch = watch or RestartWatch()
         self._is_on = can_continue and welcome.experiment.runtime.checkpoint_every != 0
         self._file: Path | None = None
         self._found: State | None = None
@@ -44,32 +55,67 @@ class StoredModel:
         """Whether the site has stored its model since it lost all neighbours and began to train alone."""
         self._first: torch.Tensor | None = None
         """A sample of the model with which the run began."""
+        self.uncounted_rounds = 0
+        """Rounds that `peer.round` leaves out, since the script continues from weights of its own."""
+        self.epoch_files: EpochFiles | None = None
+        """None if the run cannot be continued."""
+        self.uses_epochs = False
+        self.epochs: list[int] = []
+        """The stored epochs from which this process may continue, in ascending order."""
+        self.is_exact = False
+        """Whether all devices have the last of them, and the script has yet to load it."""
+        self.lacks_common_epoch = False
+        self._cut = 0
+        self._spared: set[int] = set()
+        self._spared_until_s = 0.0
 
     def find(self, folder: Path | None) -> StoredRounds | None:
-        """Read what an earlier process of this run has stored in the device's folder, and describe it."""
+        """Read what an earlier process of this run has stored in the device's folder; raises BadInput."""
         if folder is None or not self._is_on:
             return None
         self._file = script_checkpoint_file(folder, self._welcome.device)
-        if not self._file.is_file():
+        self.epoch_files = EpochFiles(folder, self._welcome.device)
+        state = self._read(self._file)
+        epochs = {}
+        for epoch, files in self.epoch_files.existing().items():
+            found = self._read(self.epoch_files.of(epoch))
+            if found and all(map(is_intact, files)) and (not state or found["rounds"] >= state["rounds"]):
+                state = found
+                epochs[epoch] = found["rounds"], found["first_report"]
+        if state is None:
+            return None
+        self.epochs = list(epochs)
+        self._first = state["first"]
+        self._has_own_checkpoints = state["has_own_checkpoints"] and not epochs
+        self.watch.load_state_dict(state.get("watch", {}))
+        if is_loaded := not epochs and self._has_loaded_weights(state):
+            self.watch.note_position()
+        else:
+            self._found = state
+        return StoredRounds(
+            rounds=state["rounds"],
+            air_s=state["air_s"],
+            has_own_checkpoints=self._has_own_checkpoints,
+            is_loaded=is_loaded,
+            epochs=epochs,
+        )
+
+    def _read(self, file: Path) -> State | None:
+        if not file.is_file():
             return None
         try:
-            state = read_checkpoint(self._file, CPU)
+            state = read_checkpoint(file, CPU)
         except DamagedCheckpoint as error:
             warn(f"{error}; the device continues without it")
             return None
         if state["run_id"] != self._welcome.run_id:
             return None
         if state["layout"] != self._model.layout_hash:
-            warn(f"{self._file}: has a model with other tensors, so it is not restored")
-            return None
-        self._first = state["first"]
-        if self._has_loaded_weights(state):
-            return StoredRounds(rounds=0, air_s=0.0, has_own_checkpoints=True, is_loaded=True)
-        self._found = state
-        self._has_own_checkpoints = state["has_own_checkpoints"]
-        return StoredRounds(
-            rounds=state["rounds"], air_s=state["air_s"], has_own_checkpoints=self._has_own_checkpoints
-        )
+            raise BadInput(
+                f"{file}: has a model with other tensors than the script's; resume with the command and "
+                "options of the first start, or begin a new run in another folder"
+            )
+        return state
 
     def _has_loaded_weights(self, state: State) -> bool:
         """Say whether the script has joined with a checkpoint of this run.
@@ -83,8 +129,20 @@ class StoredModel:
             torch.dist(_sample(self._model.x), stored) < max_ratio * torch.dist(state["first"], stored)
         )
 
-    def restore_(self) -> None:
+    def restore_(self, start: Start) -> None:
         """Give the script the model that was found, before the first model of the run replaces x."""
+        first = None if start.resume and start.resume.joins else start.handover
+        if first and first.epoch is not None:
+            self._found = None
+            self.epochs = [epoch for epoch in self.epochs if epoch <= first.epoch]
+            self.is_exact = first.epoch > 0
+            self.watch.note_checkpoint()
+        elif first and first.stored and first.stored.epochs:
+            self.lacks_common_epoch = True
+        elif first:
+            self.epochs = []
+        else:  # the neighbours end a loop that outlasts theirs
+            self.watch.note_position()
         if self._found:
             self._model.restore_(self._found["x"], self._found["tensors"])
 
@@ -104,7 +162,11 @@ class StoredModel:
             if found and has_own and found["rounds"] == first.stored.rounds:
                 self._model.restore_(found["x"], {})
             self._has_own_checkpoints |= first.stored.has_own_checkpoints
-            say(_describe(self._welcome.device, first.stored))
+            if first.stored.is_loaded:
+                self.uncounted_rounds = round_
+                self.watch.note_position()
+            if not first.stored.epochs:
+                say(_describe(self._welcome.device, first.stored))
         if found and aggregation.kind == "none" and not self._has_own_checkpoints:
             round_ = found["rounds"]  # it has no neighbour that could tell it the round
         self._rounds = round_
@@ -124,30 +186,73 @@ class StoredModel:
 
     def save(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
         """Store the model after so many rounds, unless it is known or has diverged; return whether it was."""
-        return rounds != self._rounds and self._write(averager, rounds, x)
+        return rounds != self._rounds and self._write_model(averager, rounds, x)
 
     def note_own_checkpoint(self, averager: Averager, rounds: int, x: torch.Tensor) -> None:
         """Record that the script saves the state of its peer, and so will choose the round to continue at."""
         if not self._has_own_checkpoints:
             self._has_own_checkpoints = True
             if rounds:
-                self._write(averager, rounds, x)
+                self._write_model(averager, rounds, x)
 
-    def remove(self) -> None:
-        """Remove the stored model of a finished script, so that its next start begins a new run."""
+    def read_epoch_(self) -> State:
+        """Return the state of the common epoch, and give the script's model its tensors."""
+        assert self.epoch_files is not None
+        state = read_checkpoint(self.epoch_files.of(self.epochs[-1]), self._model.x.device)
+        self._model.restore_(state["x"], state["tensors"])
+        self.is_exact = False
+        return state
+
+    def note_cut(self, cut: int) -> None:
+        """Note the edges that a meeting has left out; -1 if a stop has ended it."""
+        if cut & ~self._cut and monotonic() > self._spared_until_s:
+            self._spared = {*self.epochs, 1}  # with epoch 1, the run can return to its start
+            self._spared_until_s = monotonic() + STOP_WALL_S
+        self._cut = cut
+
+    def epochs_to_keep(self, next_epoch: int) -> list[int]:
+        """Return the stored epochs that others may need. All living devices have the last one."""
+        earlier = [epoch for epoch in self.epochs if epoch < next_epoch]
+        spared = self._spared if monotonic() < self._spared_until_s else ()
+        self.epochs = [epoch for epoch in earlier if epoch in (earlier[-1], *spared)]
+        return self.epochs
+
+    def save_epoch(self, averager: Averager, epoch: int, rounds: int, state: State) -> None:
+        """Store the model after an epoch, with the rest of the device's state."""
+        assert self.epoch_files is not None
+        if self._write(averager, rounds, self._model.x, self.epoch_files.of(epoch), state):
+            self.epochs.append(epoch)
+            self._remove_model()
+        averager.watch.lap("checkpoint")
+
+    def remove(self, *, is_site: bool = False) -> None:
+        """Remove what a finished script has stored, so that its next start begins a new run.
+
+        Other devices may not have finished, and then need its epochs. A run folder keeps them for that.
+        """
+        self._remove_model()
+        self._file = None  # the script may still save its peer's state
+        if self.epoch_files and is_site and monotonic() > self._spared_until_s:
+            self.epoch_files.keep_only(())
+
+    def _remove_model(self) -> None:
         if self._file:
             with suppress(OSError):
                 self._file.unlink()
-        self._file = None  # the script may still save its peer's state
 
-    def _write(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
+    def _write_model(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
+        return not self.uses_epochs and self._write(averager, rounds, x, self._file, {})
+
+    def _write(
+        self, averager: Averager, rounds: int, x: torch.Tensor, file: Path | None, further: State
+    ) -> bool:
         # Without exchanges, a site's rounds are shorter. Its model would soon have the most rounds, and at a
         # resume replace what the others have learned together.
         if self._has_stored_alone and averager.is_cut_off:
             return False
         if averager.secure:  # any other may show what this site has learned alone
             x = averager.secure.sums.common
-        if self._file is None or not is_finite(x):
+        if file is None or not is_finite(x):
             return False
         state = {
             "run_id": self._welcome.run_id,
@@ -159,17 +264,25 @@ class StoredModel:
             "x": x,
             "first": self._first,
             "tensors": self._model.unshared_tensors(),
+            "watch": self.watch.state_dict(),
         }
-        try:
-            self._file.parent.mkdir(exist_ok=True)
-            with atomic_file(self._file, flushed=True) as draft:
-                write_checkpoint(draft, state)
-        except OSError as error:
-            warn(f"a checkpoint cannot be written ({error.strerror or error})")
+        if not try_to_write(file, state | further):
             return False
         self._rounds = rounds
         self._has_stored_alone = averager.is_cut_off
         return True
+
+
+def try_to_write(file: Path, state: State) -> bool:
+    """Write a whole checkpoint to the disk, or warn; return whether it was written."""
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        with atomic_file(file, flushed=True) as draft:
+            write_checkpoint(draft, state)
+    except OSError as error:
+        warn(f"a checkpoint cannot be written ({error.strerror or error})")
+        return False
+    return True
 
 
 def _sample(x: torch.Tensor) -> torch.Tensor:
@@ -178,11 +291,11 @@ def _sample(x: torch.Tensor) -> torch.Tensor:
 
 def _describe(device: int, stored: StoredRounds) -> str:
     if stored.is_loaded:
-        return f"device {device} continues from the weights that a script has loaded before join, at round 0"
+        return f"device {device} continues from the weights that a script has loaded before join"
     line = f"device {device} continues from the model that was stored after {stored.rounds} rounds"
     if stored.has_own_checkpoints:
         return f"{line}; since the script saves the peer's state, peer.round is 0 until it loads that"
     return (
-        f"{line}, without the optimiser's state, corrections, or the position in the data; a loop of your "
-        "own should skip peer.round rounds"
+        f"{line}, without the optimiser's state, its schedule, corrections, or the position in the data; a "
+        "loop of your own should skip peer.round rounds, or use peer.epochs"
     )

@@ -50,6 +50,8 @@ class Health(Status):
     privacy: PrivacyStatus | None = None
     site_policy: str | None = None
     """The file that the site folder remembers."""
+    resume: str | None = None
+    """How to continue a run that has not finished."""
 
 
 def health_of(status: Status, folder: Path | None, now_s: float) -> Health:

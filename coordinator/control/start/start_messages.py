@@ -37,6 +37,8 @@ class StartMessages:
     relay: RelayAccess | None = None
     num_samples: tuple[int, ...] = ()
     """Training samples of each device when the run began."""
+    logged: tuple[int, float] = (0, 0.0)
+    """As in `ResumePoint`."""
 
     def of(self, device: int, place: SchedulePosition | None, resume: Resume | None) -> Start:
         """Return the message for a device; place: in the schedule of the first rounds; None: gossip."""
@@ -74,7 +76,8 @@ class StartMessages:
 
     @cached_property
     def _scripts(self) -> ScriptStart:
-        return ScriptStart(self.network.graph, {m.device: m.ready for m in self.members if m.ready})
+        starters = {m.device: m.ready for m in self.members if m.ready}
+        return ScriptStart(self.network.graph, starters, self.logged)
 
     @cached_property
     def _edges(self) -> tuple[tuple[int, int], ...]:

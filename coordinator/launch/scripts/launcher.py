@@ -83,7 +83,11 @@ class ScriptLauncher:
     ) -> Iterator[ScriptProcesses]:
         """Start the copies, and wait for their end."""
         raise_descriptor_limit()
-        self.script.write_record(logs.parent)
+        # A resume may be refused for its command, so the record keeps the earlier one until it has run.
+        if not (change := self.script.difference(logs.parent)):
+            self.script.write_record(logs.parent)
+        else:
+            sys.stderr.write(f"hearsay: {change}\n")
         users = {
             name: value for name, value in restored(dict(os.environ)).items() if name not in _OF_OUTER_JOB
         }
@@ -100,6 +104,8 @@ class ScriptLauncher:
             with processes.started(experiment.devices, self._interrupt):
                 yield processes
             self._failures += processes.failures
+        if change:
+            self.script.write_record(logs.parent)
 
     def require_success(self) -> None:
         """Raise RunError if a script has failed after its run, whose results are complete by then."""

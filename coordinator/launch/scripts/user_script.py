@@ -71,6 +71,16 @@ class UserScript:
                 hashes[_printable(name)] = hashlib.file_digest(opened, "sha256").hexdigest()
         return Record(command=tuple(map(_printable, self.words)), sources=hashes)
 
+    def difference(self, run_dir: Path) -> str:
+        """Say how this command differs from the one that has run in a folder; empty if it does not."""
+        if (before := read_record(run_dir)) is None:
+            return ""
+        now = self.record()
+        if now.command != before.command:
+            return f"the command has changed; this run had -- {shlex.join(before.command)}"
+        changed = [name for name, digest in now.sources.items() if before.sources.get(name) != digest]
+        return f"{', '.join(changed)}: changed since this run was stopped" if changed else ""
+
     def write_record(self, run_dir: Path) -> None:
         """Write the record into a run folder; raises RunError."""
         write_whole(run_dir / RECORD, self.record().model_dump_json(indent=2) + "\n")

@@ -55,6 +55,8 @@ class ResumePoint:
     """Host seconds that the rounds took."""
     is_open: bool = False
     """Whether the devices choose the round, as scripts do by the models that they have stored."""
+    logged: tuple[int, float] = (0, 0.0)
+    """For scripts: the rounds that the log has, and their simulated time."""
 
     @property
     def continues(self) -> bool:
@@ -90,6 +92,13 @@ class ResumePoint:
 def is_of_round_from(event: Event, round_: int) -> bool:
     """Say whether an event describes a round, and that is this one or a later one."""
     return isinstance(event, Report | Consensus | MeanEvaluated) and event.round >= round_
+
+
+def is_repeated(event: Event, first_rounds: Mapping[int, int]) -> bool:
+    """Say whether an event describes a round that is reported again; first_rounds: of some devices."""
+    if isinstance(event, Report) and event.device in first_rounds:
+        return event.round >= first_rounds[event.device]
+    return is_of_round_from(event, max(first_rounds.values()))
 
 
 @dataclass
@@ -328,17 +337,18 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
 def _point_of_scripts(events: Iterable[Event]) -> ResumePoint:
     attendance = Attendance()
     wall_s = defaultdict[int, float](float)
+    logged = (0, 0.0)
     for event in events:
         attendance.add(event)
         if isinstance(event, Report):
+            logged = max(logged, (event.round + 1, event.cost.air_s))
             wall_s[event.device] += event.wall_s
         elif isinstance(event, Thinned):
             wall_s[event.device] += event.totals.wall_s
     if not wall_s:
         return ResumePoint(0)
-    return ResumePoint(
-        0, returned=tuple(sorted(attendance.missing)), wall_s=max(wall_s.values()), is_open=True
-    )
+    returned = tuple(sorted(attendance.missing))
+    return ResumePoint(0, returned=returned, wall_s=max(wall_s.values()), is_open=True, logged=logged)
 
 
 def after_faults(experiment: Experiment, device: int, reported: int, *, died: bool) -> int:

@@ -34,6 +34,8 @@ class Header(FrozenWithInf):
     num_test: NonNegativeInt
     started: Started
     """The planned network; all other devices are absent in it."""
+    repeats_epoch: bool = False
+    """Whether it continues a stored epoch, so that any rounds which it repeats come out as before."""
 
 
 class Trimmed(FrozenWithInf):

@@ -267,5 +267,5 @@ def _that_count(processes: tuple[Process, ...], experiment: Experiment) -> tuple
 
 
 def _repeats_rounds(processes: tuple[Process, ...]) -> bool:
-    rounds = [process.rounds for process in processes if process.rounds]
-    return any(later.start < earlier.stop for earlier, later in pairwise(rounds))
+    pairs = pairwise(process for process in processes if process.rounds)
+    return any(b.rounds.start < a.rounds.stop and not b.header.repeats_epoch for a, b in pairs)

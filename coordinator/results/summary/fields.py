@@ -88,6 +88,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Devices that left early, since their budgets did not last for all rounds."""
     devices_absent: tuple[int, ...] = ()
     """Devices that did not join (`runtime.start_devices`); in a resumed run, since its last resume."""
+    devices_without_model: tuple[int, ...] = ()
+    """Devices that could not write their final model; a resume gives it to them."""
     devices_diverged: dict[int, int] = {}
     """Device -> the first round in which its parameters or losses were not finite."""
     attackers: dict[int, str] = {}

@@ -116,6 +116,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         devices_lost=tuple(sorted(e.device for e in run.died)),
         devices_left=tuple(sorted(e.device for e in run.left_early)),
         devices_absent=tuple(sorted(run.absent)),
+        devices_without_model=run.ended.without_model,
         devices_diverged=dict(sorted(run.diverged.items())),
         attackers=run.started.attackers,
         faults_met=tuple(sum(k in one.faults for one in run.devices) for k in range(len(experiment.fault))),

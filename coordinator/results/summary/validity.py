@@ -62,7 +62,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
     return (
         *(reach_warnings(run, experiment) if of_scores else ()),
         *network_warnings(run, experiment),
-        *missing_models(run.ended.without_model, experiment),
+        *missing_models(run.ended.without_model),
         *(_unscored_sites(run, experiment) if of_scores else ()),
         *_equal_rewards(run, experiment),
         *_no_rounds(run, experiment),
@@ -94,12 +94,11 @@ def _unscored_sites(run: History, experiment: Experiment) -> tuple[str, ...]:
     )
 
 
-def missing_models(devices: Sequence[int], experiment: Experiment) -> tuple[str, ...]:
+def missing_models(devices: Sequence[int]) -> tuple[str, ...]:
     """Warn of each device that had not stored its model when the run ended."""
-    resume = "" if experiment.has_script else ", or else hearsay resume repeats the last rounds"
     return tuple(
         f"device {device} could not store its model; free disk space on its host: a site that still runs "
-        f"then stores it{resume}"
+        "then stores it, or else hearsay resume repeats the last rounds"
         for device in devices
     )
 

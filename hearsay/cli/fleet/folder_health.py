@@ -23,8 +23,11 @@ STALE_WALL_S = 6 * REFRESH_WALL_S
 
 def read_health(folder: Path) -> Health:
     """Return the health of the process that owns a folder; raises BadInput or OSError."""
+    given = folder
     folder = last_stage(folder)
     health = _read_health(folder)
+    if health.role == "coordinator" or health.state == "stopped":
+        health.resume = _how_to_resume(given, health)
     try:
         policy = remembered_policy(folder)
         health.site_policy = str(policy) if policy else None
@@ -32,6 +35,23 @@ def read_health(folder: Path) -> Health:
     except BadInput as error:
         health.last_warning = Note(message=str(error), time_s=time())
     return health
+
+
+def _how_to_resume(folder: Path, health: Health) -> str | None:
+    """Return the command that continues a run, unless it has finished or is under way."""
+    if health.role == "site":
+        return "repeat the command that started this site"
+    summary = {}
+    with suppress(OSError, ValueError):
+        summary = read_object(last_stage(folder) / "summary.json")
+    is_cut_short = health.state in ("stopped", "failed", "dead") and summary.get("how") != "finished"
+    if not (is_cut_short or (health.state == "finished" and summary.get("devices_without_model"))):
+        return None
+    from coordinator.launch.resuming import resume_command
+
+    with suppress(OSError, BadInput):
+        return resume_command(folder)
+    return None
 
 
 def _privacy_of_run(folder: Path) -> PrivacyStatus | None:

@@ -45,6 +45,7 @@ def status(
             **_privacy_rows(one.privacy),
             "site policy": one.site_policy,
             "last run": "",
+            "to resume": one.resume,
             "last error": "none",
         }
         if one.coordinator_connected is False and one.state != "waiting":

@@ -41,6 +41,8 @@ class Meeting(NamedTuple):
     mean: float
     has_averaged: bool
     """Whether the devices now have the same model."""
+    cut: int = 0
+    """The edges to devices that were left out, as in a notice."""
 
 
 @dataclass
@@ -81,7 +83,7 @@ class Collective:
             air_s = 0.0
         radio.advance_clock(max(radio.air_s, air_s))
         reducer.move_to(Position(reducer.position.round, reducer.position.call + 1))
-        return Meeting(callers, total / max(count, 1), averages)
+        return Meeting(callers, total / max(count, 1), averages, result.cut)
 
     def _average_(self, met: Notice) -> float:
         """Replace x by the mean of all finite models; return the simulated time of all transfers [s]."""

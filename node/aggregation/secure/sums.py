@@ -98,7 +98,7 @@ class SecureSums(Collective):
         elif min(roll.callers) is Call.MEAN:
             meeting = Meeting(roll.callers, self._mean_of_number(value, roll, call), has_averaged=False)
         else:
-            meeting = Meeting(roll.callers, 0.0, has_averaged=self._average_models_(roll, call))
+            meeting = Meeting(roll.callers, 0.0, self._average_models_(roll, call), roll.notice.cut)
         reducer.move_to(Position(position.round, position.call + 1))
         # Without a mean, validation must decide nothing; others may have got one.
         return {} if np.isnan(meeting.mean) and not self.experiment.has_script else meeting

@@ -6,11 +6,13 @@ from hashlib import blake2b
 from threading import get_ident
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
+from zlib import crc32
 
 import numpy as np
 import torch
 from torch.optim import Optimizer
 
+from node.host.checkpoint import State
 from node.script.checks.classifier import ClassifierLosses
 from node.script.checks.learning import Learning, has_foreign_moments
 from node.script.checks.probe import SAMPLE_SIZE, Probe, Row, checksum, name_tensors, on_host, sketch
@@ -46,6 +48,16 @@ MAX_DRIFT = 0.01
 """Share of the distance from the first model; on non-IID digits, less costs a few points of accuracy."""
 MOMENTUM_STEPS = 20
 ROUNDING = 1e-5
+_PLAIN_STATE = (
+    *("_first", "_own", "_expected", "_mark", "_marked", "_checksum", "_averaged", "_scored", "_warned"),
+    *("_num_rounds", "_num_steps", "_num_counted", "_num_optimisers"),
+    *("_has_trained", "_has_torch_step", "_knows_start", "_is_full"),
+)
+
+
+def _fingerprint(row: Row) -> int:
+    """Return a number that recognises a model, also in another process."""
+    return crc32(on_host(row).tobytes())
 
 
 def is_checked_round(number: int) -> bool:
@@ -135,6 +147,32 @@ class Checks:
         self._mark: Row | None = None
         self._unshared.checksums.clear()
         self._check_unshared()
+
+    def state_dict(self) -> State:
+        """Return what the checks know between two rounds. It decides the scores of a restored best model."""
+        return {
+            "plain": {name: getattr(self, name) for name in _PLAIN_STATE},
+            "exchanges": [*self._earlier, self._last] if self._last else [],
+            "logged": self._logged,
+            "learning": {name: value for name, value in vars(self.learning).items() if name != "_probe"},
+            "classifier": vars(self.classifier),
+        }
+
+    def load_state_dict(self, state: State) -> None:
+        """Continue from such a state, once the model has its values."""
+        vars(self).update(state["plain"])
+        vars(self.learning).update(state["learning"])
+        vars(self.classifier).update(state["classifier"])
+        self._earlier = [_Exchange(*one) for one in state["exchanges"]]
+        self._last = self._earlier.pop() if self._earlier else None
+        self._logged = {model: _Logged(*one) for model, one in state["logged"].items()}
+        self._sketches = []
+        self._watch_steps(is_on=self._is_full)
+
+    @property
+    def optimisers_in_use(self) -> list[Optimizer]:
+        """Those that have changed averaged parameters, whether `join` got them or not."""
+        return [optimiser for optimiser, rows in self._rows.items() if rows]
 
     @property
     def is_idle(self) -> bool:
@@ -272,7 +310,7 @@ class Checks:
     def _note_average(self) -> None:
         self._expected, self._stepped, self._usual = self._probe.read(is_gathered=True), None, None
         self._last, self._mark = _Exchange(self._own, self._expected), self._expected[self._marked]
-        self._averaged.append(hash(self._expected[self._marked].tobytes()))
+        self._averaged.append(_fingerprint(self._expected[self._marked]))
         if not self._has_trained:
             self._checksum = checksum(self._model.parameters)
 
@@ -282,8 +320,8 @@ class Checks:
         model = self._identify()
         self._scored |= dict.fromkeys(metrics, (self._num_steps, model))
         known = self._logged.pop(model, None)
-        is_average = self._last is not None and model == hash(self._last.average[self._marked].tobytes())
-        is_trained = self._mark is None or model == hash(on_host(self._mark).tobytes())
+        is_average = self._last is not None and model == _fingerprint(self._last.average[self._marked])
+        is_trained = self._mark is None or model == _fingerprint(self._mark)
         if known:
             self._logged[model] = known._replace(metrics=known.metrics | metrics)
         elif self._model.optimiser_state.is_evaluating:
@@ -371,7 +409,7 @@ class Checks:
         try:
             model = self._identify()
         except (AttributeError, RuntimeError):  # the parameter is gone, as after removing a weight norm
-            model = -1  # no hash has this value
+            model = -1  # no fingerprint has this value
         for name in names:
             scored_after.pop(name, None)
             if model != self._final:
@@ -385,11 +423,11 @@ class Checks:
             expected[self._marked] = mark = on_host(self._mark)
             expected = expected if self._steps_in_round else self._last.average
             unlogged = _Logged({}, drifts=False) if model in self._averaged else None
-            restored = self._logged.get(model, unlogged) if model != hash(mark.tobytes()) else None
+            restored = self._logged.get(model, unlogged) if model != _fingerprint(mark) else None
         return restored, "" if restored else self._replaced(sample, expected, range(len(sample)))
 
     def _identify(self) -> int:
-        return hash(on_host(self._probe.read_row(self._marked)).tobytes())
+        return _fingerprint(self._probe.read_row(self._marked))
 
     def _before_step(self, optimiser: Optimizer, *_: object) -> None:
         if optimiser is self._usual:  # most steps end here, which keeps the checks cheap for small models

@@ -168,7 +168,18 @@ class RankRounds:
 
     def average(self, *, exact: bool) -> None:
         """End the round, and wait for all devices."""
-        self._call("peer.average()", lambda _: self._rounds.average(exact=exact))
+        self._call("peer.average()", lambda _: bool(self._rounds.average(exact=exact)))
+
+    def note_round_read(self) -> None:
+        """Note that the script has read `peer.round`."""
+        if self._link.is_first:
+            self._rounds.note_round_read()
+
+    def on_first_rank(
+        self, name: str, run: Callable[[ScriptRounds, list[float]], object], value: float = 0
+    ) -> Any:  # noqa: ANN401
+        """Return on each rank a function of the first one's rounds, and of the values of all ranks."""
+        return self._call(name, lambda values: run(self._rounds, values), value)
 
     def mean(self, value: float) -> float:
         """Return the mean over all devices of the means over their ranks."""

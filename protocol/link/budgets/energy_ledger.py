@@ -14,10 +14,10 @@ Processing 13, 1996.
 """
 # See docs/decisions/0016-idle-power-is-a-base-load.md
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import fsum
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from protocol.radio.hardware import Hardware
 
@@ -55,6 +55,16 @@ class Ledger:
     _sends: list[Span] = field(default_factory=list)
     _on_air_s: float = 0.0
     """Time in which the radio had to be on."""
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return all costs as plain values."""
+        return {name: value for name, value in vars(self).items() if name != "hardware"}
+
+    @classmethod
+    def of_state(cls, hardware: Hardware, state: Mapping[str, Any]) -> "Ledger":
+        """Return the ledger with such a state."""
+        entries = {device: [LinkAccount(*one) for one in own] for device, own in state["_entries"].items()}
+        return cls(hardware, **{**state, "_entries": entries})
 
     @property
     def slot_wait_air_s(self) -> float:

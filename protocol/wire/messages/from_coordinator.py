@@ -255,6 +255,8 @@ class FirstModel(Message):
     """The device that broadcasts its model to all others, with the transports gloo and nccl."""
     stored: StoredRounds | None = None
     """The source's model, if it continues an interrupted run."""
+    epoch: NonNegativeInt | None = None
+    """The newest epoch that all devices have stored. They then start as in a new run, and load it later."""
 
 
 class Start(Message):

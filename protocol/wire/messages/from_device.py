@@ -106,6 +106,8 @@ class StoredRounds(Message):
     """Whether the script has saved the state of its peer; it then chooses the round by loading that."""
     is_loaded: bool = False
     """Whether the script has joined with weights from a checkpoint of its own, which replace that model."""
+    epochs: dict[NonNegativeInt, tuple[NonNegativeInt, NonNegativeInt]] = Field(default_factory=dict)
+    """For each stored epoch of `peer.epochs`: its rounds, and the first round that a resume reports again."""
 
 
 class Ready(Message):

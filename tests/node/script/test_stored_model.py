@@ -35,7 +35,7 @@ def stopped(tmp_path):
 )
 def test_only_a_checkpoint_wins_over_the_stored_model(stopped, tmp_path, x, is_restored):
     found = process(x).find(tmp_path)
-    assert (found.rounds, found.is_loaded) == ((7, False) if is_restored else (0, True))
+    assert (found.rounds, found.is_loaded) == (7, not is_restored)
 
 
 def test_another_run_starts_anew(stopped, tmp_path):

@@ -1,0 +1,1 @@
+"""`peer.epochs`: a loop over epochs that continues where all devices were stopped."""
