@@ -57,6 +57,9 @@ def test_ctrl_c_and_the_advice_that_it_prints(start, tmp_path):
     process.send_signal(signal.SIGINT)
     assert re.search(r"hearsay resume \S*run -- .* train.py continues the run\n$", finish(process, 130))
     log = (tmp_path / "run/events.jsonl").read_bytes()
+    assert re.search(
+        r"to resume +hearsay resume run -- .* train.py", finish(start("status", "run", script=()), 1)
+    )
     assert "add their command" in finish(start("resume", "run", script=()), 2)
     finish(start("resume", "run", "--no-figure", script=("--", "false")), 1)
     assert (tmp_path / "run/events.jsonl").read_bytes().startswith(log)
@@ -104,14 +107,33 @@ def train_one_epoch():
         optimiser.step()
         peer.step(1.0)
 
+scheduler = torch.optim.lr_scheduler.StepLR(optimiser, 100)
+scaler = torch.amp.GradScaler("cpu")
+"""
+RECIPE_OF_0_8 = """\
+with hearsay.join(model, optimiser) as peer:
+    parts = {"model": model, "optimiser": optimiser, "peer": peer}
+    files = [Path(f"epoch-{epoch}-device-{peer.device}.pt") for epoch in range(10)]
+    found = [file.exists() if peer.round else peer.mean(file.exists()) == 1 for file in files]
+    common = [epoch for epoch in range(10) if found[epoch]]
+    if common:
+        for name, state in torch.load(files[common[-1]]).items():
+            parts[name].load_state_dict(state)
+    for file in files[max(common, default=-1) + 1 :]:
+        train_one_epoch()
+        peer.average()
+        torch.save({name: part.state_dict() for name, part in parts.items()}, file.with_suffix(".tmp"))
+        file.with_suffix(".tmp").replace(file)
 """
 
 
-def test_the_loop_of_the_manual_continues_from_its_own_checkpoint(start, tmp_path):
-    """Hearsay has stored round 4 or 5, and the script round 3."""
+@pytest.mark.parametrize("release", ["current", "0.8"])
+def test_the_loop_of_the_manual_continues_from_its_own_checkpoint(start, tmp_path, release):
+    """It is stopped in round 5, and its checkpoint has round 3."""
     manual = (ROOT / "docs/scripts.md").read_text().partition("## Checkpoints")[2]
     [loop] = (one for one in re.findall(r"```py\n(.*?)```", manual, re.DOTALL) if "train_one_epoch" in one)
-    (tmp_path / "train.py").write_text(AROUND_THE_MANUAL + textwrap.dedent(loop))
+    loop = RECIPE_OF_0_8 if release == "0.8" else textwrap.dedent(loop)
+    (tmp_path / "train.py").write_text(AROUND_THE_MANUAL + loop)
     command = (*LAUNCH, "--resume", "--set", "aggregation.correction=none")
     process = start(*command)
     wait_for_round_five(process, tmp_path)
@@ -122,6 +144,87 @@ def test_the_loop_of_the_manual_continues_from_its_own_checkpoint(start, tmp_pat
         assert load_file(tmp_path / f"run/device-{device}.safetensors")["weight"].item() == 30
         rounds = [one["round"] for one in events(tmp_path / "run", "report") if one["device"] == device]
         assert rounds == list(range(30))
+    assert "resume" not in warnings_of(tmp_path)
+
+
+def warnings_of(folder):
+    return " ".join(json.loads((folder / "run/summary.json").read_text())["warnings"])
+
+
+WITH_A_SCHEDULE = """\
+import os, pathlib, resource, signal, torch, hearsay
+how = pathlib.Path("how").read_text()
+torch.manual_seed(0)
+model = torch.nn.Linear(256, 1, bias=False)
+own = pathlib.Path(f"own-{os.environ['HEARSAY_DEVICE']}.pt")
+optimiser = torch.optim.SGD(model.parameters(), lr=0.1)
+first = 0
+if "loads" in how:
+    model.load_state_dict(torch.load(own))
+    first = 4
+with hearsay.join(model, optimiser) as peer:
+    mark = pathlib.Path(f"waits-{peer.device}")
+    if "reads" in how:
+        assert peer.round == (0 if "loads" in how else 5)
+        first += peer.round
+    for step in range(first, 5 if "ended" in how else 8):
+        if step == 5 and not mark.exists():
+            mark.touch()
+            while True:
+                peer.average()
+        optimiser.param_groups[0]["lr"] = 0.1 / (1 + step - first * ("restarts" in how))
+        model.weight.grad = torch.full((1, 256), 1.0 + peer.device)
+        optimiser.step()
+        peer.step(1.0)
+        if step == 3:
+            torch.save(model.state_dict(), own)
+    peer.log(accuracy=0.75)
+    if "full" in how:
+        signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (1, 1))
+"""
+
+
+@pytest.mark.parametrize(
+    ("how", "num_rounds", "expected"),
+    [
+        ("reads", 8, []),
+        ("reads, restarts", 8, ["learning rate has restarted"]),
+        ("unchanged", 13, ["learning rate has restarted", "seems to repeat"]),
+        ("loads, reads", 9, []),
+        ("reads, ended", 5, ["lack its accuracy = 0.75"]),
+    ],
+)
+def test_a_plain_loop_is_warned_only_if_it_resumes_wrongly(start, tmp_path, how, num_rounds, expected):
+    (tmp_path / "train.py").write_text(WITH_A_SCHEDULE)
+    (tmp_path / "how").write_text("")
+    command = (*LAUNCH, "--resume", "--set=aggregation.correction=none")
+    process = start(*command)
+    wait_for_round_five(process, tmp_path)
+    process.send_signal(signal.SIGTERM)
+    finish(process, 143)
+    (tmp_path / "how").write_text(how)
+    finish(start(*command))
+    rounds = [one["round"] for one in events(tmp_path / "run", "report") if one["device"] == 0]
+    assert rounds == list(range(num_rounds))
+    warnings = json.loads((tmp_path / "run/summary.json").read_text())["warnings"]
+    assert len(warnings) == len(expected), warnings
+    assert all(one in warnings_of(tmp_path) for one in expected)
+
+
+def test_a_run_without_its_models_fails_and_can_be_resumed(start, tmp_path):
+    (tmp_path / "train.py").write_text(WITH_A_SCHEDULE.replace("assert peer.round ==", "peer.round,"))
+    (tmp_path / "how").write_text("reads, full")
+    for device in range(2):
+        (tmp_path / f"waits-{device}").touch()
+    assert "free some disk space, then hearsay resume" in finish(start(*LAUNCH), 1)
+    assert re.search(
+        r"to resume +hearsay resume run -- .* train.py", finish(start("status", "run", script=()))
+    )
+    (tmp_path / "how").write_text("reads")
+    finish(start("resume", "run", "--no-figure"))
+    assert len(list(tmp_path.glob("run/device-?.safetensors"))) == 2
+    assert "to resume" not in finish(start("status", "run", script=()))
 
 
 REPEATS_ITS_LOOP = f"""\

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 from contextlib import suppress
 from unittest.mock import patch
@@ -9,12 +10,26 @@ from unittest.mock import patch
 import numpy as np
 import psutil
 import pytest
+from safetensors.numpy import load_file
 
-from tests.support.epochs import EPOCHS, NETWORK, SCRIPT, STEPS, assert_same_outcome, outcome, results
+from tests.support.epochs import (
+    EPOCHS,
+    NETWORK,
+    SCRIPT,
+    STEPS,
+    assert_same_outcome,
+    outcome,
+    results,
+    run_script,
+)
+from tests.support.jobs import job_of
+from tests.support.peers import Peers
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
+from tests.support.site_jobs import call_of, finish
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
 RELEASE = pytest.mark.release
+SECURE = 'aggregation.secure = true\nruntime.site_files = "local"\nradio.kind = "ideal"'
 
 
 class Scripts:
@@ -126,8 +141,7 @@ def test_a_stop_of_all_devices_changes_nothing(scripts, uninterrupted, place, nu
         (["aggregation.overlap_steps=2"], {}),
         (["aggregation.correction=outer"], {}),
         (["aggregation.staleness_rounds=1"], {}),
-        (["aggregation.secure=true", "devices=3"], {}),
-        (["codec.kind=top_k", "radio.packet_loss=0.1", "model.local=['4.*']"], {}),
+        (["codec.kind=top_k", "aggregation.step=0.2", "radio.packet_loss=0.1", "model.local=['4.*']"], {}),
         (["transport.kind=gloo"], {}),
     ],
     ids=str,
@@ -167,20 +181,73 @@ def test_without_a_common_epoch_all_continue_from_the_newest(scripts):
 
 def test_a_device_that_rejoins_gets_the_epoch_and_advances_its_schedule(scripts):
     scripts.hold("rejoins", "1 17")
-    folder = scripts.run("rejoins", "devices=3", CRASH="1", EPOCHS="400")
-    assert [one[3] for one in results(folder).values()] == [400] * 3
+    folder = scripts.run("rejoins", "devices=3", CRASH="4")
+    assert [one[3] for one in results(folder).values()] == [EPOCHS] * 3
     summary = json.loads((folder / "run/summary.json").read_text())
     assert "lack their effect: GradScaler, dict" in str(summary["warnings"])
     assert "outlasted" not in str(summary["warnings"])
 
 
 @RELEASE
-def test_the_loss_of_a_device_stays_within_the_spread_over_seeds(scripts):
+def test_the_loss_of_a_device_stays_within_the_spread_over_seeds(scripts, record_property):
+    """It is away from epoch 20 until after epoch 30 of 60."""
+
     def error(name, seed, **variables):
-        folder = scripts.run(name, "devices=3", EPOCHS="400", SEED=str(seed), **variables)
+        folder = scripts.run(name, "devices=3", EPOCHS="60", SEED=str(seed), **variables)
         return results(folder)["result-1-0.json"][0]
 
     errors = [error(f"seed-{seed}", seed) for seed in range(5)]
-    scripts.hold("lost", "1 700")
-    lost = error("lost", 0, CRASH="1")
+    scripts.hold("lost", "1 140")
+    lost = error("lost", 0, CRASH="30")
+    record_property("errors", (errors, lost))
     assert lost <= max(errors)
+
+
+@pytest.mark.parametrize(
+    ("num_ranks", "place", "settings"),
+    [
+        ((2, 1), "1 20", ""),
+        pytest.param((1, 1), "1 end", "", marks=RELEASE),
+        pytest.param((2, 2), "0 9", 'method = "diloco"\nmodel.local = ["4.*"]', marks=RELEASE),
+        pytest.param((1, 1, 1), "2 20", SECURE, marks=RELEASE),
+    ],
+    ids=["DDP", "one has finished", "DDP with local layers", "secure"],
+)
+def test_sites_without_a_coordinator(commands, tmp_path, num_ranks, place, settings):
+    def start():
+        for site, ranks in zip(peers.sites, num_ranks, strict=True):
+            site.start_python(job_of(run_script, ranks) if ranks > 1 else call_of(run_script))
+
+    def invite():
+        network = NETWORK.replace("devices = 2", f'devices = {len(num_ranks)}\ntraining.loop = "script"')
+        shutil.rmtree(peers.coordinator.folder / "experiment.invitations", ignore_errors=True)
+        (peers.coordinator.folder / "experiment.toml").write_text(network + settings)
+        peers.invite()
+
+    def finished():
+        finish(*peers.sites)
+        files = [site.folder / f"model/device-{d}.safetensors" for d, site in enumerate(peers.sites)]
+        assert not list(tmp_path.glob("machines/*/model/checkpoints/*"))
+        return [results(site.folder) for site in peers.sites], [*map(load_file, files)]
+
+    with Peers.on_loopback(commands, tmp_path, len(num_ranks)) as peers:
+        peers.release()
+        invite()
+        start()
+        expected = finished()
+        invite()
+        held = peers.sites[int(place[0])]
+        (held.folder / "hold").write_text(place)
+        start()
+        wait_until((held.folder / "held").exists, held.process)
+        held.kill()
+        for site in {*peers.sites} - {held}:
+            if "end" in place:
+                finish(site)
+            else:
+                site.kill()
+        for file in tmp_path.glob("machines/*/result-*"):
+            file.unlink()
+        start()
+        np.testing.assert_equal(finished(), expected)
+        assert "continues after epoch" in held.output()

@@ -22,7 +22,7 @@ from torch import nn
 
 def hold(place):
     mark = pathlib.Path("hold")
-    if mark.exists() and mark.read_text() == f"{{peer.device}} {{place}}":
+    if mark.exists() and mark.read_text() == f"{{peer.device}} {{place}}" and not peer.rank:
         mark.unlink()
         pathlib.Path("held").touch()
         if os.getenv("CRASH"):
@@ -44,11 +44,12 @@ num_epochs = int(os.getenv("EPOCHS", {EPOCHS}))
 scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimiser, num_epochs)
 scaler = torch.amp.GradScaler("cpu", growth_interval=5)
 joined = model
-if "RANK" in os.environ:
-    torch.distributed.init_process_group("gloo")
+if torch.distributed.is_initialized():
     joined = nn.parallel.DistributedDataParallel(model)
-with hearsay.join(joined, optimiser, os.getenv("FILE"), score="error", higher_is_better=False,
-                  folder=os.getenv("FOLDER")) as peer:
+site = dict(file="invitation", folder="model") if pathlib.Path("invitation").exists() else {{}}
+with hearsay.join(joined, optimiser, score="error", higher_is_better=False, **site) as peer:
+    if peer.round:
+        pathlib.Path("back").touch()
     own = 100 * seed + 10 * peer.device + peer.rank
     torch.manual_seed(own), np.random.seed(own), random.seed(own)
     rows = slice(64 + 112 * peer.device, 64 + 112 * (peer.device + 1) + 16 * (peer.device == 1))
@@ -57,6 +58,8 @@ with hearsay.join(joined, optimiser, os.getenv("FILE"), score="error", higher_is
     peer.log(first_error=error())
     for epoch in peer.epochs(num_epochs, scheduler, scaler, noise, best):
         model.train()
+        while os.getenv("CRASH") == str(epoch) and not pathlib.Path("back").exists():
+            peer.step()
         for step, (inputs, labels) in enumerate(loader):
             hold(epoch * {STEPS} + step)
             shift = 0.01 * (noise.random() + np.random.rand() + random.random())
@@ -82,9 +85,16 @@ with hearsay.join(joined, optimiser, os.getenv("FILE"), score="error", higher_is
 result = [error(), peer.round, scaler.get_scale(), scheduler.last_epoch, torch.rand(1).item()]
 pathlib.Path(f"result-{{peer.device}}-{{peer.rank}}.json").write_text(json.dumps(result))
 """
-"""It waits at the step or at the `end` that the file `hold` names, once, and then creates `held`."""
+"""It waits at the step or at the `end` that the file `hold` names, once, and then creates `held`.
+
+With CRASH, it dies there instead, and the other devices stay in that epoch until it is back.
+"""
 _REPORTED = ("round", "loss", "local_steps", "metrics", "cost", "scored_after")
 _SUMMARY = ("how", "valid", "warnings", "rounds_of_scripts", "score_mean", "metrics_mean", "air_s", "joules")
+
+
+def run_script():
+    exec(SCRIPT, {})  # noqa: S102
 
 
 def results(folder):
@@ -92,9 +102,9 @@ def results(folder):
     return {file.name: json.loads(file.read_text()) for file in sorted(folder.glob("result-*.json"))}
 
 
-def outcome(folder):
+def outcome(folder, name="run"):
     """Return all of the run in a working folder that an interruption must not change."""
-    run = folder / "run"
+    run = folder / name
     summary = json.loads((run / "summary.json").read_text())
     reports = sorted(events(run, "report"), key=lambda one: (one["device"], one["round"]))
     return {

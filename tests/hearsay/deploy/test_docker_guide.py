@@ -10,7 +10,7 @@ from hatchling.builders.wheel import WheelBuilder
 from safetensors.numpy import load_file
 
 from protocol.stored.reading import stored_experiment
-from tests.support import ROOT
+from tests.support import ROOT, epochs
 from tests.support.counting import COUNTING_SCRIPT, assert_counted_each_round
 from tests.support.docker import BUILD_WALL_S, User, inspect, last_lines, why_no_engine, write_wheels_override
 from tests.support.runs import events, wait_until
@@ -227,6 +227,24 @@ def survives_a_kill_of_all_containers(user):
     output = user.finish(user.follow_guide(f'HEARSAY_ARGS="--resume --out runs/NAME" {UP}', folder.name))
     assert "continues from the model that was stored after 4 rounds" in output
     assert_counted_each_round(folder, 2)
+
+
+@pytest.mark.release
+def test_epochs_survive_a_kill_of_all_containers(user):
+    (user.folder / "experiment.toml").write_text(epochs.NETWORK)
+    (user.folder / "train.py").write_text(epochs.SCRIPT)
+    user.own_files()
+    user.type(f"{RENDER} -- python train.py")
+    command = f'HEARSAY_ARGS="--resume --out runs/NAME" {UP}'
+    user.finish(user.follow_guide(command, "whole"))
+    expected = epochs.outcome(user.folder, "runs/whole")
+    (user.folder / "hold").write_text("1 23")
+    up = user.follow_guide(command, "stopped")
+    wait_until((user.folder / "held").exists, up, wall_s=BUILD_WALL_S)
+    user.run("docker compose kill")
+    user.finish(up, AFTER_INTERRUPTION)
+    assert "continues after epoch" in user.finish(user.follow_guide(command, "stopped"))
+    epochs.assert_same_outcome(epochs.outcome(user.folder, "runs/stopped"), expected)
 
 
 def test_script_with_hearsay_from_a_wheel(user):
