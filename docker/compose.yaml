@@ -37,6 +37,7 @@ services:
       --listen tcp://0.0.0.0:5555 --as-many-as node --key /key/run
       ${HEARSAY_ARGS:-}
     environment:
+      HEARSAY_ARGS: ${HEARSAY_ARGS:-}  # see entrypoint.py
       HEARSAY_HOLDS: /alive/coordinator
       HEARSAY_HOST_RUNS: ${HEARSAY_RUNS:-./runs}
       HEARSAY_HOST_FOLDER: ../experiments
@@ -76,6 +77,7 @@ services:
       - payloads:/payloads
     networks: [air]
     deploy:
+      mode: replicated  # without it, podman-compose starts a single replica
       replicas: ${NODES:-8}
 
   page:

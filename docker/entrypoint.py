@@ -21,6 +21,7 @@ Of several containers with the same file in HEARSAY_PLACE, only the one that loc
 
 import fcntl
 import os
+import shlex
 import signal
 import sys
 from contextlib import suppress
@@ -104,6 +105,18 @@ def hand_over_runs() -> None:
             )
 
 
+def split_options(command: list[str]) -> list[str]:
+    """Return the coordinator's command with HEARSAY_ARGS as separate words; podman-compose passes one."""
+    options = os.environ.get("HEARSAY_ARGS", "")
+    if command[:2] != ["hearsay", "run"] or command[-1] != options:
+        return command
+    try:
+        return command[:-1] + shlex.split(options)
+    except ValueError as error:
+        sys.stderr.write(f"hearsay: HEARSAY_ARGS={options}: {str(error).lower()}; quote as in a shell\n")
+        sys.exit(2)
+
+
 def pending_codes() -> bytes:
     """Return the exit codes that restarts have yet to repeat."""
     try:
@@ -169,4 +182,4 @@ if (place := os.environ.get("HEARSAY_PLACE")) and not pending_codes():
 if limit := os.environ.get("HEARSAY_RESTARTS"):
     repeat_exit()
     sys.exit(supervise(command, int(limit)))
-os.execvp(command[0], command)  # noqa: S606
+os.execvp(command[0], split_options(command))  # noqa: S606

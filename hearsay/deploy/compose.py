@@ -222,6 +222,7 @@ def _coordinator(
 ) -> dict[str, Yaml]:
     requirements = build.requirements if build else None
     environment = {
+        "HEARSAY_ARGS": FURTHER_ARGUMENTS.strip(),  # see docker/entrypoint.py
         "HEARSAY_HOLDS": ALIVE,
         HOST_RUNS: "./runs",
         HOST_FOLDER: relative_to_file(source.folder, source.base),
@@ -262,7 +263,8 @@ def _node(experiment: Experiment, group: Group, source: ComposeInput, caches: Ca
         "shm_size": SHARED_MEMORY,
         "volumes": device_mounts(experiment, group, source, caches),
         "networks": ["air"],
-        "deploy": {"replicas": group.replicas, "resources": resources},
+        # Without the mode, podman-compose starts a single replica.
+        "deploy": {"mode": "replicated", "replicas": group.replicas, "resources": resources},
     }
 
 

@@ -37,6 +37,7 @@ def test_cluster_has_no_page(tmp_path, monkeypatch):
     services = yaml.safe_load(file.read_text())["services"]
     assert list(services) == ["coordinator", "node"]
     assert services["node"]["environment"].items() >= {"HEARSAY_BENCH": "1", "HEARSAY_DATA": "/data"}.items()
+    assert "$" not in file.read_text()  # the user's HEARSAY_ARGS must not change what is measured
 
 
 def test_ratio_to_local_run():

@@ -1,12 +1,14 @@
-"""What a device's container does when Docker restarts it."""
+"""What a device's container does when it starts, and when Docker restarts it."""
 
 import os
+import shlex
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 from protocol.host.storage.files import holding_lock
 
@@ -71,3 +73,43 @@ def test_surplus_container_says_why_it_is_idle(start, tmp_path):
         code, output = start("echo ran", HEARSAY_PLACE=str(place))
     assert code == 0
     assert output.startswith("hearsay: this container is idle, since another one is device 3; for more")
+
+
+VARIABLE = "${HEARSAY_ARGS:-}"
+SPLITS = {
+    "docker": lambda command, options: shlex.split(command.replace(VARIABLE, options)),
+    "podman": lambda command, options: [word.replace(VARIABLE, options) for word in shlex.split(command)],
+}
+
+
+def start_coordinator(folder, file, engine, options):
+    """Start the coordinator of a Compose file with a `hearsay` that prints its arguments, a line each."""
+    service = yaml.safe_load(file.read_text())["services"]["coordinator"]
+    (folder / "hearsay").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    (folder / "hearsay").chmod(0o755)
+    variables = {"PATH": str(folder), "HEARSAY_OWNER_OF": str(folder)}
+    variables |= {name: options for name, value in service["environment"].items() if value == VARIABLE}
+    command = [sys.executable, "-S", ENTRYPOINT, *SPLITS[engine](service["command"], options)]
+    return subprocess.run(command, env=variables, capture_output=True, text=True)
+
+
+@pytest.mark.usefixtures("start")
+@pytest.mark.parametrize("engine", SPLITS)
+def test_coordinator_gets_its_options_as_from_a_shell(tmp_path, engine):
+    shipped = ENTRYPOINT.with_name("compose.yaml")  # test_shipped_file.py compares it with a rendered one
+    earlier = ENTRYPOINT.parents[1] / "tests/releases/stored/format7/compose/compose.yaml"
+    for file, options, words in (
+        (earlier, "", []),
+        (shipped, "", []),
+        (shipped, "--no-figure", ["--no-figure"]),
+        (shipped, """--out "a b" --set 'x="$y"' """, ["--out", "a b", "--set", 'x="$y"']),
+    ):
+        lines = start_coordinator(tmp_path, file, engine, options).stdout.splitlines()
+        assert lines[lines.index("/key/run") + 1 :] == words
+
+
+@pytest.mark.usefixtures("start")
+def test_open_quotation_is_refused(tmp_path):
+    ended = start_coordinator(tmp_path, ENTRYPOINT.with_name("compose.yaml"), "podman", "--out 'a")
+    line = "hearsay: HEARSAY_ARGS=--out 'a: no closing quotation; quote as in a shell\n"
+    assert (ended.returncode, ended.stdout, ended.stderr) == (2, "", line)

@@ -140,7 +140,7 @@ def test_compose_file(tmp_path):
         },
         "restart": "on-failure:3",
         "shm_size": "8g",
-        "deploy": {"replicas": 1, "resources": {"limits": limits["node-2"]}},
+        "deploy": {"mode": "replicated", "replicas": 1, "resources": {"limits": limits["node-2"]}},
         "networks": ["air"],
     }
     assert "*id" not in text  # every service is written in full
