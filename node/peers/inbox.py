@@ -421,8 +421,9 @@ class SyncInbox:
             sender.advance(header)
         if position < self._position:
             sender.position = max(sender.position, position)
-            # It is at most one round behind: if this device waits once, both are in step again.
-            if position >= (self.round - 1, SCHEDULED):
+            # If this device waits once, both are in step again. Frames are read only during exchanges, so
+            # the sender may be two rounds behind before it knows that, and sets FLAG_BEHIND.
+            if position >= (self.round - 2, SCHEDULED):
                 sender.await_again()
             return FrameStatus.STALE
         if header.round > self.round and self._is_too_early(sender, header):

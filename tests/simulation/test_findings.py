@@ -197,3 +197,11 @@ def test_a_site_stores_its_model_once_its_disk_has_room_although_the_coordinator
     settings = {"devices": 3, "rounds": 8, "aggregation": {"correction": "none"}}
     with simulate(Plan("sites", faults, settings, step_s=0.4, seed=958)) as fleet:
         assert len(snapshots(fleet.site_folder(0))) == 1
+
+
+def test_a_paused_site_that_is_two_rounds_behind_comes_in_step_again():
+    """At the speed of its neighbours, it never reads a frame of a later round before it sends its own."""
+    plan = Plan("sites", (Fault("pause", 2, 2, lasts_s=3.3),), {"rounds": 16}, seed=4)
+    with simulate(plan) as fleet:
+        assert fleet.summary.valid
+        assert not [line for line in fleet.summary.warnings if "did not arrive in time" in line]

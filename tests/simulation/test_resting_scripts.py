@@ -10,7 +10,6 @@ def server(**aggregation):
     return {"aggregation": {"kind": "server", "participation": 0.5} | aggregation, "graph": {"kind": "star"}}
 
 
-LENGTH = {"rounds": 16, "runtime": {"checkpoint_every": 0}}
 SETTINGS = {
     "sampling": server(),
     "fedbuff": server(staleness_rounds=3),
@@ -24,7 +23,7 @@ SETTINGS = {
 )
 @pytest.mark.parametrize("name", SETTINGS)
 def test_a_script_that_returns_trains_and_rests_again(name, fault):
-    with simulate(Plan("scripts", (fault,), SETTINGS[name] | LENGTH)) as fleet:
+    with simulate(Plan("scripts", (fault,), SETTINGS[name] | {"rounds": 16})) as fleet:
         assert fleet.summary.valid
         reports = [one for one in fleet.events if one.kind == "report" and one.device == 2]
         assert {one.loss is None for one in reports if one.round > 8} == {False, True}

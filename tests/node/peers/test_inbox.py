@@ -299,8 +299,8 @@ def test_arbitrary_events(happened):
                     kept += 1
                     silent.discard(sender)
                     assert (status is FrameStatus.TAKEN) == (frame_round == round_)
-                elif status is FrameStatus.STALE and frame_round == round_ - 1:
-                    silent.discard(sender)  # one round behind: in step again after one wait
+                elif status is FrameStatus.STALE and frame_round >= round_ - 2:
+                    silent.discard(sender)  # up to two rounds behind: in step again after one wait
                 assert (status is FrameStatus.NOT_A_NEIGHBOUR) == (sender == 9)
             case ("begin", steps):
                 round_ += steps
