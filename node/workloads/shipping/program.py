@@ -104,6 +104,10 @@ def _traced(deciding: Deciding) -> torch.export.ExportedProgram:
     graphs = [one.graph for one in program.graph_module.modules() if isinstance(one, torch.fx.GraphModule)]
     for node in (node for graph in graphs for node in graph.nodes):
         node.meta.pop("stack_trace", None)
+        if node.target is torch.ops.aten.squeeze.default:  # it would also remove the axis of a batch of one
+            sizes = enumerate(node.all_input_nodes[0].meta["val"].shape)
+            node.target = torch.ops.aten.squeeze.dims
+            node.args = (node.args[0], [axis for axis, size in sizes if isinstance(size, int) and size == 1])
     return program
 
 

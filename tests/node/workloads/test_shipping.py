@@ -157,15 +157,31 @@ def test_a_model_of_images_takes_any_batch_size(tmp_path):
 
 
 @pytest.mark.optional
-def test_a_model_of_images_in_onnx(tmp_path):
+@pytest.mark.parametrize("build", [convolutional, lambda: Squeezing(4, 3)], ids=["plain", "squeezing"])
+def test_a_model_of_images_in_onnx(tmp_path, build):
     runtime = pytest.importorskip("onnxruntime")
-    module = convolutional()
+    module = build()
     save_onnx(of_images(module), tmp_path)
     images = torch.rand(33, 1, 4, 4)
     [found] = runtime.InferenceSession(tmp_path / "model.onnx").run(
         ["probabilities"], {"inputs": images.numpy()}
     )
     np.testing.assert_allclose(found, module.eval()(images).softmax(1).detach(), atol=1e-6)
+
+
+class Squeezing(nn.Linear):
+    """It removes all axes of size 1, and then needs that of the batch."""
+
+    def forward(self, x):
+        return super().forward(x.mean(3, keepdim=True).squeeze()).log_softmax(1)
+
+
+def test_a_model_that_squeezes_takes_one_sample(tmp_path):
+    module = Squeezing(4, 3)
+    save_program(of_images(module), tmp_path)
+    images = torch.rand(3, 1, 4, 4)
+    _, probabilities = torch.export.load(tmp_path / "model.pt2").module()(images[:1])
+    torch.testing.assert_close(probabilities, module(images)[:1].exp())
 
 
 class Branching(nn.Linear):
