@@ -202,6 +202,7 @@ def _create_trainer(
         averages_exactly=averages_exactly(experiment),
         private=private,
         compute=experiment.device.compute,
+        caps_loss=experiment.validation.cap_loss,
     )
 
 

@@ -208,6 +208,7 @@ class PersonalModels:
             seed=experiment.seed,
             device=device,
             num_rounds=num_rounds,
+            caps_loss=experiment.validation.cap_loss,
         )
         best = model.copy_state()
         best_round = 0

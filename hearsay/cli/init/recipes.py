@@ -109,6 +109,8 @@ def _validation(experiment: Experiment, described: Description) -> Table:
         validation["validation.patience_rounds"] = 0
     elif _learns_from_pixels(experiment):
         validation["validation.patience_rounds"] = 15
+    if experiment.task.kind in ("classification", "multilabel"):
+        validation["validation.cap_loss"] = True
     if experiment.has_site_data:
         validation["validation.verdict"] = True
     if _is_log(experiment):

@@ -81,7 +81,7 @@ PARTS: Mapping[str, RecipePart] = {
     ),
     "training.clip_norm": RecipePart(("training.learning_rate",), _unclipped),
     "validation.fraction": RecipePart(
-        ("validation.patience_rounds", "validation.verdict", "validation.final_rounds")
+        ("validation.patience_rounds", "validation.cap_loss", "validation.verdict", "validation.final_rounds")
     ),
     "radio.kind": RecipePart(("runtime.clock",), lambda _: {"device.cycles_per_sample": "auto"}),
     "runtime.clock": RecipePart((), lambda _: {"device.cycles_per_sample": "auto"}),

@@ -4,6 +4,7 @@ from typing import Annotated
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.section import Section
 
 
@@ -18,6 +19,9 @@ class Validation(Section):
     """Number of rounds between validations. The last round is always validated."""
     patience_rounds: Annotated[int, Field(ge=0)] = 30
     """Number of rounds without a lower validation loss after which all devices stop. 0 runs all rounds."""
+    cap_loss: Annotated[bool, When("task.kind = classification|multilabel")] = False
+    """Robust validation loss. Whether a sample's loss counts only up to ln(5 * number of classes), so that a
+    few confident errors do not decide the best round."""
     verdict: bool = False
     """Comparison with training alone. Whether each device afterwards also trains alone and fine-tunes the
     common model, to show whether joining has helped. `hearsay predict` uses such a personal model if
