@@ -51,6 +51,7 @@ class Conclusion:
             warn(
                 "this device has returned too late for a verdict or final rounds, and has a neighbour's model"
             )
+            self.participant.files.lacks_final_rounds = False
             return
         self.is_broken_off = True
         self._give_verdict()
@@ -61,6 +62,7 @@ class Conclusion:
             say(f"training {num_rounds} final rounds on all rows; the scores precede them")
         steps = AllRows(welcome, averager.model, self.share, self.task)
         self.final_rounds = train_together_(welcome, averager, steps, rounds_done, self.exchanging)
+        self.participant.files.lacks_final_rounds = self.final_rounds < num_rounds
         self.is_broken_off = False
 
     def after_leaving(self, rounds_done: int) -> None:

@@ -261,6 +261,7 @@ def take_part(
             ready = ready.model_copy(update={"stored": stored.find(files.own_folder)})
         transport, start = stack.enter_context(get_ready(session, ready))
         files.begin(data)
+        files.lacks_final_rounds = experiment.has_final_rounds
         if session.gate.record:
             exchange = {
                 "neighbours": [one.device for one in start.neighbours],

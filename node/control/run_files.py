@@ -48,6 +48,8 @@ class RunFiles(Protocol):
     """A folder on the device's host for files that must not leave it."""
     lacks_model: bool = False
     """Whether the device has a site folder, and this process has not written its final parameters to it."""
+    lacks_final_rounds: bool = False
+    """Whether the file of the final parameters must say that they lack some of their final rounds."""
     finished: Finished | None = None
     """Once it is set, a site folder puts the final parameters into use when they are written."""
     why_held: str = ""

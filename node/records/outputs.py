@@ -26,7 +26,7 @@ from protocol.arrays import Float32s
 from protocol.components.loader import locate_error
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import say, take_warnings, warn
-from protocol.host.storage.run_files import SAMPLE, parameters_file
+from protocol.host.storage.run_files import LACKS_FINAL_ROUNDS, SAMPLE, parameters_file
 from protocol.radio.logged_values import means_of
 from protocol.random_streams import Purpose, stream
 from protocol.wire.messages.from_coordinator import Welcome
@@ -253,8 +253,9 @@ def write_parameters(model: FlatModel, welcome: Welcome, files: RunFiles, *, to_
     """Make one attempt of `save_parameters`; raises OSError or SafetensorError."""
     name = parameters_file(welcome.device)
     writing = files.writing_to_mirror if to_mirror else files.writing
+    lacking = {LACKS_FINAL_ROUNDS: "true"} if files.lacks_final_rounds else {}
     with writing(name) as draft:
-        save_model(model, draft, {"run_id": welcome.run_id, "device": str(welcome.device)})
+        save_model(model, draft, {"run_id": welcome.run_id, "device": str(welcome.device)} | lacking)
     return str(Path(welcome.run_dir) / name)
 
 

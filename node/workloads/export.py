@@ -30,7 +30,7 @@ from node.workloads.pretrained.processor_files import PROCESSOR, unpack_processo
 from node.workloads.pretrained.texts import max_tokens
 from node.workloads.shipping.description import save_description, save_example
 from node.workloads.shipping.program import ONNX, PROGRAM, Deciding, Untraceable, save_onnx, save_program
-from node.workloads.trained import Which, load_of_run, load_trained, schema_of_run
+from node.workloads.trained import Which, final_rounds_warnings, load_of_run, load_trained, schema_of_run
 from protocol.data.class_weights import decision_offsets
 from protocol.data.schema import Schema
 from protocol.errors import BadInput
@@ -82,6 +82,8 @@ def export_model(
         module = load_trained(experiment, own_file)
     elif not experiment.has_script:
         module = load_of_run(experiment, run_dir, device)
+    for warning in final_rounds_warnings(experiment, run_dir, device):
+        note(f"warning: {warning}")
     draft = temporary_path(out)
     try:
         draft.mkdir(parents=True)

@@ -21,6 +21,7 @@ from node.workloads.personal_model import load_personal, note_on_choice
 from node.workloads.pretrained.build import pinned
 from node.workloads.trained import (
     Which,
+    final_rounds_warnings,
     find_custom_components,
     load_of_run,
     schema_of_run,
@@ -90,7 +91,7 @@ def predict(
         return outputs
 
     names = np.array(class_names(schema))
-    warnings = raw.warnings
+    warnings = final_rounds_warnings(experiment, folder, device) + raw.warnings
     probabilities = None
     if schema.labels.kind == "tokens":
         labels = _joined([decide(outputs_of(x), schema, offsets)[0].numpy() for x in raw.batches])

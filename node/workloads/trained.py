@@ -203,6 +203,18 @@ def load_of_run(experiment: Experiment, folder: Path, device: Which) -> nn.Modul
     return load_trained(experiment, folder / run_files.parameters_file(device))
 
 
+def final_rounds_warnings(experiment: Experiment, folder: Path, device: Which) -> tuple[str, ...]:
+    """Return a warning if a device's model, or one in a mean, lacks final rounds; raises BadInput."""
+    devices = sorted(device) if isinstance(device, Mapping) else [device]
+    for one in devices if experiment.has_final_rounds else ():
+        if run_files.LACKS_FINAL_ROUNDS in TensorFile.read(folder / run_files.parameters_file(one)).metadata:
+            return (
+                f"the model of device {one} lacks some or all of its final rounds on the held-out rows "
+                "(validation.final_rounds); if the run was stopped, resume it",
+            )
+    return ()
+
+
 def require_whole_teacher(file: Path, device: int) -> None:
     """Raise BadInput if a device may not use all of a teacher: untrained layers would teach it noise."""
     if withheld := withheld_tensors(TensorFile.read(file), device):

@@ -1,5 +1,7 @@
 """Final rounds on all rows: what they learn, what precedes them, and how they survive faults."""
 
+import shutil
+
 import numpy as np
 import pandas as pd
 import pytest
@@ -7,6 +9,7 @@ from safetensors.numpy import load_file
 from sklearn.metrics import r2_score
 
 import hearsay
+from node.control.control import Terminated
 from node.validation.best_round import BestRound
 from node.validation.final_rounds import AllRows
 from protocol.errors import BadInput
@@ -66,6 +69,33 @@ def test_the_model_learns_the_latest_rows_after_its_scores(tmp_path):
     assert (before.final_rounds, after.final_rounds, after.rounds) == (0, 8, 6)
     assert "rounds on all rows, after these scores" in after._repr_html_()
     assert "8 final rounds on all rows; the scores precede them" in fleet.output(1)
+
+
+LACKS = "lacks some or all of its final rounds on the held-out rows"
+
+
+@pytest.mark.parametrize("fault", ["none", "stop", "divergence"])
+def test_predict_and_export_say_if_the_model_lacks_them(tmp_path, monkeypatch, capsys, recwarn, fault):
+    real = AllRows.train
+
+    def train_with_fault(steps, round_):
+        real(steps, round_)
+        if round_ == 1 and fault == "stop":
+            raise Terminated("terminated")
+        if round_ == 1 and fault == "divergence":
+            steps._trainer._model.x.fill_(np.nan)
+
+    monkeypatch.setattr(AllRows, "train", train_with_fault)
+    monkeypatch.setattr("node.workloads.export._save_graphs", lambda *_: False)  # tracing takes seconds
+    with FLEETS["local"].launch(Plan("local", settings=SMALL)) as fleet:
+        fleet.finish()
+        shutil.copytree(fleet.folder, tmp_path / "run")
+    run = hearsay.load(tmp_path / "run")
+    run.predict(np.zeros((2, 40), np.float32))
+    assert sum(LACKS in str(one.message) for one in recwarn) == (fault != "none")
+    capsys.readouterr()
+    run.save_model(tmp_path / "model")
+    assert capsys.readouterr().err.count(LACKS) == (fault != "none")
 
 
 def test_a_personal_model_learns_them_too(tmp_path):

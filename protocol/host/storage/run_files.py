@@ -17,6 +17,8 @@ PRIVACY = "-privacy.json"
 """End of the names of the records of privacy, which must survive a power failure."""
 DECISION_OFFSETS = "decision_offsets"
 """In the metadata of a personal model: a JSON list of what `task.decision_rule` adds to its logits."""
+LACKS_FINAL_ROUNDS = "lacks_final_rounds"
+"""In the metadata of a device's parameters, if they lack some of `validation.final_rounds`."""
 NOT_SHARED = "not_shared"
 """In the metadata of a device's parameters: a JSON list of the tensors that are local or frozen, if any."""
 
