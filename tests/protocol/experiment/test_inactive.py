@@ -80,6 +80,7 @@ OTHER = {
     "aggregation.clusters": 2,
     "aggregation.cluster_rounds": 1,
     "aggregation.server_trains": False,
+    "aggregation.relays": 1,
     "aggregation.downlink": "ideal",
     "graph.weights": "max_degree",
     "aggregation.tolerated": 0,
