@@ -137,8 +137,7 @@ class DirectLink(Link):
             for device in reached:
                 self.radio.counters(device).packets_sent += bucket.num_packets
         if self.radio.is_on_air:
-            num_transmissions = len(reached) if self.radio.config.cast == "unicast" else bool(reached)
-            self.radio.ledger.tx_bits += num_transmissions * bucket.layout.num_bits
+            self.radio.ledger.tx_bits += bool(reached) * bucket.layout.num_bits  # as a broadcast
         return Outbound(bucket, outgoing, turns, _UNACKNOWLEDGED, reached, ready_air_s)
 
     def listen(
