@@ -230,6 +230,8 @@ class Peer:
 
     def _count_epochs(self, loop: EpochLoop | None, num_epochs: int) -> Iterator[int]:
         for epoch in range(loop.epoch if loop else 0, num_epochs):
+            if loop:
+                loop.begin_epoch()
             yield epoch
             if loop and not (self._is_alone or self._is_closed):
                 with self._leaving_on_error():

@@ -62,6 +62,7 @@ from protocol.wire.messages.from_coordinator import (
     NeighboursFinished,
     Refuse,
     ResetCorrections,
+    Start,
     Stop,
     Welcome,
 )
@@ -557,13 +558,19 @@ class Roster:
             self._data.admit(device)
             start = self._starts.of(device, places.get(device), handover.resume_of(device))
             messages.append(OutgoingMessage(member.peer, start))
-            rounds = self.first_reports[device] = start.resume.rounds if start.resume else 0
-            if start.handover and start.handover.epoch and member.ready and member.ready.stored:
-                rounds, self.first_reports[device] = member.ready.stored.epochs[start.handover.epoch]
-            self.first_round = max(self.first_round, rounds)
+            self._note_first_round(member, start)
         for member in absent:
             messages += self._announce_death(member)
         return messages + (self._reset_corrections() if absent and self.resumes_at.rounds else [])
+
+    def _note_first_round(self, member: Member, start: Start) -> None:
+        rounds = start.resume.rounds if start.resume else 0
+        self.first_reports[member.device] = rounds
+        if start.handover and start.handover.epoch and member.ready and member.ready.stored:
+            epoch = member.ready.stored.epochs[start.handover.epoch]
+            rounds = epoch.rounds
+            self.first_reports[member.device] = epoch.first_report
+        self.first_round = max(self.first_round, rounds)
 
     @property
     def correction_step(self) -> float:

@@ -8,7 +8,9 @@ from coordinator.launch.invited import InvitedLauncher, launcher_to_resume
 from coordinator.launch.launcher import Launcher, LocalLauncher
 from coordinator.launch.scripts.launcher import ScriptLauncher
 from coordinator.launch.scripts.user_script import read_record
-from protocol.experiment.files.stages import stage_folders
+from coordinator.results.folder.run_folder import has_work_left
+from protocol.experiment.files.stages import last_stage, stage_folders
+from protocol.host.storage.run_files import PARTIAL
 from protocol.stored.reading import stored_experiment
 
 
@@ -26,16 +28,21 @@ def how_to_resume(folder: Path, launcher: Launcher) -> str:
     return f"to continue the run, repeat the command with --resume --out {shlex.quote(str(folder))}"
 
 
-def resume_command(folder: Path) -> str:
-    """Return the command for a run of which only the folder is known; raises BadInput."""
+def resume_command(folder: Path) -> str | None:
+    """Return the command for a run of which only the folder is known, if it needs one; raises BadInput."""
+    stages = stage_folders(folder)
+    if not has_work_left(last_stage(folder)):
+        return None
+    if folder.suffix == f".{PARTIAL}":
+        return "repeat the command of its sweep"
     name = shlex.quote(str(folder))
-    if stage_folders(folder):
-        return f"hearsay run FILE --out {name} --resume"
-    if record := read_record(folder):
+    if not stages and (record := read_record(folder)):
         return f"hearsay resume {name} -- {shlex.join(record.command)}"
     is_invited = isinstance(launcher_to_resume(folder, LocalLauncher()), InvitedLauncher)
-    if stored_experiment(folder).has_script and not is_invited:
-        return f"repeat the command that started it, with --resume --out {name}"
+    if stages or (stored_experiment(folder).has_script and not is_invited):
+        return (
+            f"repeat the command that started it, with --resume --out {name} (under Compose, in HEARSAY_ARGS)"
+        )
     return f"hearsay resume {name}"
 
 

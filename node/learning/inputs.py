@@ -37,7 +37,7 @@ def _forward_one(model: nn.Module, x: Inputs) -> torch.Tensor:
     if not isinstance(outputs, torch.Tensor) or (outputs.ndim > 1 and len(outputs) == 1):
         return outputs
     if model.training:  # a second pass would change running statistics, and later masks of dropout
-        return outputs[None] if outputs.ndim == 1 else outputs
+        return outputs[None] if outputs.ndim == 1 and len(outputs) > 1 else outputs
     pair = forward(model, twice)
     has_rows = pair.shape[:1] == (2,) and pair[0].numel() == outputs.numel()
     return outputs.reshape_as(pair[:1]) if has_rows else outputs

@@ -422,7 +422,7 @@ class SyncInbox:
         if position < self._position:
             sender.position = max(sender.position, position)
             # If this device waits once, both are in step again. Frames are read only during exchanges, so
-            # the sender may be two rounds behind before it knows that, and sets FLAG_BEHIND.
+            # a sender may be two rounds behind, and still lack FLAG_BEHIND.
             if position >= (self.round - 2, SCHEDULED):
                 sender.await_again()
             return FrameStatus.STALE

@@ -23,12 +23,6 @@ IN_EPOCHS = 2 * AT_EPOCH
 """Its other calls add this to the steps. A meeting shows the maximum, and so whether all end an epoch."""
 
 
-def epoch_of(meeting: Meeting) -> int | None:
-    """Return the epoch that all devices with `peer.epochs` have ended, if they have met for that."""
-    num_steps = max(num_steps for num_steps, _ in meeting.callers.values())
-    return num_steps - AT_EPOCH if AT_EPOCH <= num_steps < IN_EPOCHS else None
-
-
 def require_exact_average(experiment: Experiment) -> None:
     """Raise BadInput if a setting rules out an exact average."""
     if experiment.aggregation.kind != "none":
@@ -80,8 +74,10 @@ class ScriptCalls:
         """Name a device in another call; one with fewer steps may only have a shorter loop."""
         own_steps = meeting.callers[call][0]
         for other, (num_steps, device) in meeting.callers.items():
-            if own_steps >= AT_EPOCH and (num_steps < AT_EPOCH or own_steps < IN_EPOCHS):
-                continue  # it waits for the next epoch, or has left a loop that this one continues
+            is_rejoining = num_steps < AT_EPOCH <= own_steps
+            has_left_loop = AT_EPOCH <= own_steps < IN_EPOCHS
+            if is_rejoining or has_left_loop:
+                continue
             has_omitted = num_steps >= own_steps
             if other is not call and self._is_new((other, call, has_omitted)):
                 line = f"device {device} reached {CALL_NAMES[other]} while others called {CALL_NAMES[call]}"

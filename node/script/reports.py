@@ -10,6 +10,7 @@ from node.host.checkpoint import State
 from node.radio.tally import Tally
 from node.records.outputs import LocalUpdate, PendingReport, Reporter
 from protocol.host.notes import keep_warnings, take_warnings, warn
+from protocol.link.budgets.energy_ledger import Ledger
 from protocol.radio.hardware import Hardware
 from protocol.wire.messages.from_device import Report
 
@@ -63,38 +64,51 @@ class DelayedReports:
         """At the end, name the metrics that no report has taken."""
         if self.metrics:
             values = ", ".join(f"{name} = {value:.6g}" for name, value in self.metrics.items())
-            warn(f"the script has finished no round since its resume, so the results lack its {values}")
+            warn(f"these metrics were not recorded, since no round of this process could take them: {values}")
 
     def keep_recent(self) -> None:
         """Keep sent reports for `state_dict`, unless they go straight into a site's own log."""
-        self._recent = deque(maxlen=MAX_KEPT * self._reporter.has_coordinator)
+        if self._reporter.has_coordinator:
+            self._recent = deque(maxlen=MAX_KEPT)
 
     def state_dict(self) -> State:
         """Return the pending report, and those that may not be in the log."""
         while len(self._recent) > MIN_KEPT and self._recent[0][0] < monotonic() - UNLOGGED_WALL_S:
             self._recent.popleft()
-        pending = self.pending
+        reports = [one for _, one in self._recent]
+        if self.pending:
+            reports.append(self._as_state(self.pending))
         return {
-            "reports": [*(one for _, one in self._recent), *([self._as_state(pending)] if pending else [])],
-            "tally": pending and pending.tally.state_dict(),
+            "all": reports,
+            "tally": self.pending.tally.state_dict() if self.pending else None,
+            "metrics": self.metrics,
+            "fields": self.fields,
             "latest": self._reporter.latest,
         }
 
     def load_state_dict(self, state: State, hardware: Hardware) -> None:
-        """Send the earlier reports of such a state again, and let its last one wait for more metrics."""
+        """Send the reports of such a state again, except one that still waits for metrics."""
         self.pending = None
         self._reporter.latest.update(state["latest"])
-        for one in state["reports"]:
+        unused = Tally(0.0, Ledger(hardware), {}, 0, has_bytes=False)
+        for one in state["all"]:
             self.send()
             report = Report.model_validate_json(one["report"])
             keep_warnings(one["warnings"])
             self.metrics = report.metrics
             self.fields = {}
-            self.pending = _pending(report, one["sample"].tobytes(), Tally.of_state(hardware, state["tally"]))
+            self.pending = _pending(report, one["sample"].tobytes(), unused)
+        if self.pending and state["tally"]:
+            self.pending = self.pending._replace(tally=Tally.of_state(hardware, state["tally"]))
+        else:
+            self.send()
+        self.metrics = state["metrics"]
+        self.fields = state["fields"]
 
     def _as_state(self, pending: PendingReport) -> State:
         report = pending.build(self.metrics).model_copy(update=self.fields)
-        keep_warnings(warnings := take_warnings())
+        warnings = take_warnings()
+        keep_warnings(warnings)
         sample = np.frombuffer(pending.sample, np.uint8).copy()
         return {
             "round": report.round,

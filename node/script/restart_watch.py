@@ -21,11 +21,15 @@ class RestartWatch:
         self._earlier_rounds = 0
         """The rounds of the earlier process. A loop that begins again takes at least as many."""
         self._num_rounds = 0
+        self._has_left_first_rates = False
+        self._is_cyclic = False
+        """Whether the schedule itself has returned to the first rates."""
         self.has_stepped = False
 
     def state_dict(self) -> State:
         """Return what a later process compares."""
-        return {"first_rates": self._first_rates, "rates": self._rates(), "rounds": self._num_rounds}
+        rates = None if self._is_cyclic else self._rates()
+        return {"first_rates": self._first_rates, "rates": rates, "rounds": self._num_rounds}
 
     def load_state_dict(self, state: State) -> None:
         """Take such a state; files of release 0.8 have an empty one."""
@@ -45,7 +49,10 @@ class RestartWatch:
 
     def before_first_step(self) -> None:
         """Check the rates with which an optimiser is about to step."""
-        if any(one.state for one in self._optimisers):  # it has loaded them
+        states = (state for one in self._optimisers for state in one.state.values() if state)
+        if any(
+            state.get("step", 1) for state in states
+        ):  # it has loaded them; Adagrad has some from the start
             self.note_checkpoint()
         rates = self._rates()
         if rates == self._first_rates and self._earlier_rates not in (None, rates):
@@ -58,6 +65,9 @@ class RestartWatch:
     def add_round(self) -> None:
         """Count a round that the script's steps have filled."""
         self._num_rounds += 1
+        is_at_first = self._rates() == self._first_rates
+        self._is_cyclic |= is_at_first and self._has_left_first_rates
+        self._has_left_first_rates |= not is_at_first
         if self._num_rounds == self._earlier_rounds:
             warn(
                 "the script has neither read peer.round nor loaded a checkpoint before its first step, so "

@@ -18,9 +18,10 @@ from node.learning.task import numbers_in
 from node.planner import LocalWork
 from node.records.outputs import LocalUpdate, Reporter
 from node.script.beginning import Beginning, announce_late
-from node.script.calls import AT_EPOCH, CALL_NAMES, IN_EPOCHS, ScriptCalls, epoch_of, require_exact_average
+from node.script.calls import CALL_NAMES, IN_EPOCHS, ScriptCalls, require_exact_average
 from node.script.checks.checks import Checks
 from node.script.checks.ranks import RankChecks
+from node.script.epochs.stored import ALL_CUT
 from node.script.final_weights import FinalWeights
 from node.script.first_step import FirstStep
 from node.script.group import Group
@@ -303,9 +304,9 @@ class ScriptRounds:
                 self._end_steps()
             try:
                 if meeting := self._calls.call(Call.LEAVE):
-                    self.stored.note_cut(meeting.cut)
+                    self.stored.epochs.note_cut(meeting.cut)
             except (Leave, PeerLost):  # between two exchanges, this script has its final model
-                self.stored.note_cut(-1)
+                self.stored.epochs.note_cut(ALL_CUT)
                 if aggregation.final_average or reducer.position.round > self.rounds_done:
                     raise
             self._closed_at = self.rounds_done
@@ -413,62 +414,35 @@ class ScriptRounds:
         self._begin_saved_round(state)
         self._load_steps(state)
 
-    def begin_epochs(self) -> tuple[str, int, int] | None:
-        """Return the device's folder, its number and its own epoch; None if the run cannot be continued."""
-        stored = self.stored
-        if stored.epoch_files is None:
-            return None
-        if stored.uses_epochs or stored.watch.has_stepped:
-            raise BadInput(
-                "peer.epochs: cannot restore a second loop, or steps before its own; take all steps in one "
-                "loop, and choose their kind by the epoch"
-            )
-        stored.uses_epochs = True
+    @property
+    def has_returned(self) -> bool:
+        """Whether the device has joined a running run, and has not trained since."""
+        return self._received is not None
+
+    def begin_epochs(self) -> None:
+        """Prepare the calls and reports of `peer.epochs`."""
         self.overrun = None  # a restarted script gets the epoch of the others
         self._calls.announce(Activity.COLLECTIVE)
         self._reports.keep_recent()
-        return str(stored.epoch_files.folder.absolute()), stored.epoch_files.device, max([0, *stored.epochs])
 
-    def find_epoch(self, num_epochs: int) -> tuple[int, bool]:
-        """Return the epoch with which the loop begins, and whether the devices now store it."""
-        stored = self.stored
-        epoch = max([0, *stored.epochs])
-        if stored.epochs or self._received is not None:
-            stored.watch.note_checkpoint()
-        if self._received is not None:
-            return self._wait_for_epoch(epoch, num_epochs)
-        if stored.lacks_common_epoch:
-            warn("the devices have stored no common epoch, so all continue from the newest model, inexactly")
-            return self.end_epoch(epoch) or epoch, True
-        if stored.is_exact:
-            self._load_epoch()
-            say(f"device {self._averager.peers.device} continues after epoch {epoch}, at round {self.round}")
-        return epoch, False
-
-    def _wait_for_epoch(self, own: int, num_epochs: int) -> tuple[int, bool]:
-        """Follow the rounds of a running run without steps, until its devices end an epoch or their loops."""
+    def attend_call(self) -> Meeting:
+        """Follow the rounds without steps, and return the next meeting, in which this device asks nothing."""
         reducer = self._calls.reducer
         with self._announcing(0), self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             while True:
                 meeting = self._meet(Call.LEAVE, 0.0)
-                if not isinstance(meeting, Meeting):
-                    self._follow()
-                elif epoch := epoch_of(meeting):
-                    return epoch, True
-                elif meeting.callers.keys() == {Call.LEAVE}:
-                    if meeting.callers[Call.LEAVE][0]:
-                        return num_epochs, False
-                    if reducer.position.round != reducer.joined_round:
-                        return own, False  # no other device is left
-                    self._follow()  # they may have made the calls of this round without it
+                is_first_round = reducer.position.round == reducer.joined_round
+                # The others may have made the calls of that round without this device.
+                if isinstance(meeting, Meeting) and not (is_first_round and _is_idle(meeting)):
+                    return meeting
+                self._follow()
 
-    def end_epoch(self, epoch: int) -> int | None:
-        """End the round, and wait for all devices; return the newest epoch, unless one has left its loop."""
-        with self._announcing(AT_EPOCH + epoch):
+    def end_epoch(self, mark: int) -> Meeting:
+        """Call `average`, and announce a mark in place of the steps."""
+        with self._announcing(mark):
             meeting = self.average(exact=False)
         assert meeting is not None
-        self.stored.note_cut(meeting.cut)
-        return epoch_of(meeting)
+        return meeting
 
     @contextmanager
     def _announcing(self, num_steps: int) -> Iterator[None]:
@@ -492,14 +466,18 @@ class ScriptRounds:
             state = {
                 "peer": self._state(),
                 "reports": reports,
-                "first_report": min((one["round"] for one in reports["reports"]), default=self.rounds_done),
+                "first_report": min((one["round"] for one in reports["all"]), default=self.rounds_done),
                 "checks": self._checks.state_dict(),
                 "call": self._calls.reducer.position.call,
-                "progress": [self._steps_missed, self._num_followed, self._has_rested, self._is_stale],
+                "steps_missed": self._steps_missed,
+                "num_followed": self._num_followed,
+                "has_rested": self._has_rested,
+                "is_stale": self._is_stale,
             }
             self.stored.save_epoch(self._averager, epoch, self.rounds_done, state)
 
-    def _load_epoch(self) -> None:
+    def load_epoch(self) -> None:
+        """Continue from the epoch that all devices have stored."""
         with self._heartbeat_thread, self._heartbeats, plain_torch():
             state = self.stored.read_epoch_()
             self._model.gather_(trained=False)
@@ -507,15 +485,18 @@ class ScriptRounds:
             self._checks.load_state_dict(state["checks"])
             self._reports.load_state_dict(state["reports"], self._averager.radio.hardware)
             self._calls.reducer.move_to(Position(self.rounds_done, state["call"]))
-            self._steps_missed, self._num_followed, self._has_rested, self._is_stale = state["progress"]
+            self._steps_missed = state["steps_missed"]
+            self._num_followed = state["num_followed"]
+            self._has_rested = state["has_rested"]
+            self._is_stale = state["is_stale"]
             self._averager.peers.bytes_sent()  # those of this process's start belong to no round
 
     def _require_stored_epoch(self) -> None:
-        """Refuse a script that would begin anew, and so replace the stored epochs."""
-        if self.stored.is_exact:
+        """Refuse a script that would start from scratch, and so replace the stored epochs."""
+        if self.stored.epochs.is_common:
             raise BadInput(
-                f"the run was stopped after epoch {self.stored.epochs[-1]} of peer.epochs, which this script "
-                "has not called; resume with the script of the first start, or begin a new run"
+                f"the run was stopped after epoch {self.stored.epochs.newest} of peer.epochs, which this "
+                "script has not called; resume with the script of the first start, or begin a new run"
             )
 
     def _load_steps(self, state: State) -> None:
@@ -576,7 +557,7 @@ class ScriptRounds:
         if call >= Call.EXACT:
             model.gather_(trained=False)
         num_steps = self.rounds_done * self._steps.per_round - self._steps_missed + self._steps.position
-        if self.stored.uses_epochs:
+        if self.stored.epochs.is_used:
             num_steps = IN_EPOCHS + num_steps if self._announced_steps is None else self._announced_steps
         averager.watch.lap("train")
         self._waits.begin(CALL_NAMES[call])
@@ -688,3 +669,7 @@ class ScriptRounds:
     def _attend(self) -> None:
         self._averager.heartbeats.advance()
         self._averager.membership.handle_news()
+
+
+def _is_idle(meeting: Meeting) -> bool:
+    return not any(num_steps for num_steps, _ in meeting.callers.values())

@@ -8,7 +8,6 @@ instead stores its whole state after each epoch, and all continue exactly from t
 from contextlib import suppress
 from math import sqrt
 from pathlib import Path
-from time import monotonic
 
 import torch
 
@@ -16,7 +15,7 @@ from node.averager import Averager
 from node.host.checkpoint import DamagedCheckpoint, State, read_checkpoint, write_checkpoint
 from node.host.processor import CPU
 from node.radio.packets import is_finite
-from node.script.epochs.files import EpochFiles
+from node.script.epochs.stored import EpochFiles, StoredEpochs
 from node.script.model import ScriptModel
 from node.script.restart_watch import RestartWatch
 from protocol.errors import BadInput
@@ -25,13 +24,11 @@ from protocol.host.storage.checksums import is_intact
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import script_checkpoint_file
 from protocol.wire.messages.from_coordinator import FirstModel, Start, Welcome
-from protocol.wire.messages.from_device import StoredRounds
+from protocol.wire.messages.from_device import StoredEpoch, StoredRounds
 
 SAMPLE_SIZE = 4096
 MAX_CHECKPOINT_DISTANCE = 0.9
 """Weights are a checkpoint below this distance from the stored model, with the run's first model at 1."""
-STOP_WALL_S = 60.0
-"""The loss of a device may be the beginning of a stop of all. Its epochs are kept for so long after it."""
 
 
 class StoredModel:
@@ -57,34 +54,25 @@ class StoredModel:
         """A sample of the model with which the run began."""
         self.uncounted_rounds = 0
         """Rounds that `peer.round` leaves out, since the script continues from weights of its own."""
-        self.epoch_files: EpochFiles | None = None
-        """None if the run cannot be continued."""
-        self.uses_epochs = False
-        self.epochs: list[int] = []
-        """The stored epochs from which this process may continue, in ascending order."""
-        self.is_exact = False
-        """Whether all devices have the last of them, and the script has yet to load it."""
-        self.lacks_common_epoch = False
-        self._cut = 0
-        self._spared: set[int] = set()
-        self._spared_until_s = 0.0
+        self.epochs = StoredEpochs()
 
     def find(self, folder: Path | None) -> StoredRounds | None:
         """Read what an earlier process of this run has stored in the device's folder; raises BadInput."""
         if folder is None or not self._is_on:
             return None
         self._file = script_checkpoint_file(folder, self._welcome.device)
-        self.epoch_files = EpochFiles(folder, self._welcome.device)
+        files = EpochFiles(folder, self._welcome.device)
+        self.epochs.files = files
         state = self._read(self._file)
         epochs = {}
-        for epoch, files in self.epoch_files.existing().items():
-            found = self._read(self.epoch_files.of(epoch))
-            if found and all(map(is_intact, files)) and (not state or found["rounds"] >= state["rounds"]):
+        for epoch, parts in files.existing().items():
+            found = self._read(files.of(epoch))
+            if found and all(map(is_intact, parts)) and (not state or found["rounds"] >= state["rounds"]):
                 state = found
-                epochs[epoch] = found["rounds"], found["first_report"]
+                epochs[epoch] = StoredEpoch(rounds=found["rounds"], first_report=found["first_report"])
         if state is None:
             return None
-        self.epochs = list(epochs)
+        self.epochs.numbers = list(epochs)
         self._first = state["first"]
         self._has_own_checkpoints = state["has_own_checkpoints"] and not epochs
         self.watch.load_state_dict(state.get("watch", {}))
@@ -98,6 +86,7 @@ class StoredModel:
             has_own_checkpoints=self._has_own_checkpoints,
             is_loaded=is_loaded,
             epochs=epochs,
+            has_finished=files.finished.exists(),
         )
 
     def _read(self, file: Path) -> State | None:
@@ -134,13 +123,13 @@ class StoredModel:
         first = None if start.resume and start.resume.joins else start.handover
         if first and first.epoch is not None:
             self._found = None
-            self.epochs = [epoch for epoch in self.epochs if epoch <= first.epoch]
-            self.is_exact = first.epoch > 0
+            self.epochs.numbers = [epoch for epoch in self.epochs.numbers if epoch <= first.epoch]
+            self.epochs.is_common = first.epoch > 0
             self.watch.note_checkpoint()
         elif first and first.stored and first.stored.epochs:
-            self.lacks_common_epoch = True
+            self.epochs.lacks_common = True
         elif first:
-            self.epochs = []
+            self.epochs.numbers = []
         else:  # the neighbours end a loop that outlasts theirs
             self.watch.note_position()
         if self._found:
@@ -153,6 +142,8 @@ class StoredModel:
         if self._first is None:
             self._first = _sample(self._model.x)
         aggregation = self._welcome.experiment.aggregation
+        if first and first.stored and first.stored.is_loaded and not first.stored.has_own_checkpoints:
+            self.uncounted_rounds = first.stored.rounds  # also on a device that joins later
         if found and not has_returned:
             averager.radio.catch_up(found["air_s"], found["spent_j"])
         if first and first.stored and not has_returned:
@@ -163,7 +154,6 @@ class StoredModel:
                 self._model.restore_(found["x"], {})
             self._has_own_checkpoints |= first.stored.has_own_checkpoints
             if first.stored.is_loaded:
-                self.uncounted_rounds = round_
                 self.watch.note_position()
             if not first.stored.epochs:
                 say(_describe(self._welcome.device, first.stored))
@@ -195,45 +185,37 @@ class StoredModel:
             if rounds:
                 self._write_model(averager, rounds, x)
 
-    def read_epoch_(self) -> State:
-        """Return the state of the common epoch, and give the script's model its tensors."""
-        assert self.epoch_files is not None
-        state = read_checkpoint(self.epoch_files.of(self.epochs[-1]), self._model.x.device)
-        self._model.restore_(state["x"], state["tensors"])
-        self.is_exact = False
-        return state
-
-    def note_cut(self, cut: int) -> None:
-        """Note the edges that a meeting has left out; -1 if a stop has ended it."""
-        if cut & ~self._cut and monotonic() > self._spared_until_s:
-            self._spared = {*self.epochs, 1}  # with epoch 1, the run can return to its start
-            self._spared_until_s = monotonic() + STOP_WALL_S
-        self._cut = cut
-
-    def epochs_to_keep(self, next_epoch: int) -> list[int]:
-        """Return the stored epochs that others may need. All living devices have the last one."""
-        earlier = [epoch for epoch in self.epochs if epoch < next_epoch]
-        spared = self._spared if monotonic() < self._spared_until_s else ()
-        self.epochs = [epoch for epoch in earlier if epoch in (earlier[-1], *spared)]
-        return self.epochs
-
     def save_epoch(self, averager: Averager, epoch: int, rounds: int, state: State) -> None:
         """Store the model after an epoch, with the rest of the device's state."""
-        assert self.epoch_files is not None
-        if self._write(averager, rounds, self._model.x, self.epoch_files.of(epoch), state):
-            self.epochs.append(epoch)
+        assert self.epochs.files is not None
+        x = self._model.x
+        peer = state["peer"]
+        copies = [name for name in ("x", "start") if peer[name] is not None and torch.equal(peer[name], x)]
+        if not averager.secure:  # it stores another model
+            state = state | {"peer": peer | dict.fromkeys(copies), "copies": copies}
+        if self._write(averager, rounds, x, self.epochs.files.of(epoch), state):
+            self.epochs.numbers.append(epoch)
             self._remove_model()
         averager.watch.lap("checkpoint")
+
+    def read_epoch_(self) -> State:
+        """Return the state of the common epoch, and give the script's model its tensors."""
+        assert self.epochs.files is not None
+        state = read_checkpoint(self.epochs.files.of(self.epochs.newest), self._model.x.device)
+        state["peer"] |= dict.fromkeys(state.get("copies", ()), state["x"])
+        self._model.restore_(state["x"], state["tensors"])
+        self.epochs.is_common = False
+        return state
 
     def remove(self, *, is_site: bool = False) -> None:
         """Remove what a finished script has stored, so that its next start begins a new run.
 
-        Other devices may not have finished, and then need its epochs. A run folder keeps them for that.
+        A run folder keeps the epochs until all devices have finished.
         """
         self._remove_model()
         self._file = None  # the script may still save its peer's state
-        if self.epoch_files and is_site and monotonic() > self._spared_until_s:
-            self.epoch_files.keep_only(())
+        if is_site:
+            self.epochs.finish()
 
     def _remove_model(self) -> None:
         if self._file:
@@ -241,7 +223,7 @@ class StoredModel:
                 self._file.unlink()
 
     def _write_model(self, averager: Averager, rounds: int, x: torch.Tensor) -> bool:
-        return not self.uses_epochs and self._write(averager, rounds, x, self._file, {})
+        return not self.epochs.is_used and self._write(averager, rounds, x, self._file, {})
 
     def _write(
         self, averager: Averager, rounds: int, x: torch.Tensor, file: Path | None, further: State

@@ -106,6 +106,7 @@ def train_one_epoch():
         model.weight.grad = -torch.ones(1, 1)
         optimiser.step()
         peer.step(1.0)
+    return 0.5
 
 scheduler = torch.optim.lr_scheduler.StepLR(optimiser, 100)
 scaler = torch.amp.GradScaler("cpu")
@@ -192,7 +193,7 @@ with hearsay.join(model, optimiser) as peer:
         ("reads, restarts", 8, ["learning rate has restarted"]),
         ("unchanged", 13, ["learning rate has restarted", "seems to repeat"]),
         ("loads, reads", 9, []),
-        ("reads, ended", 5, ["lack its accuracy = 0.75"]),
+        ("reads, ended", 5, ["could take them: accuracy = 0.75"]),
     ],
 )
 def test_a_plain_loop_is_warned_only_if_it_resumes_wrongly(start, tmp_path, how, num_rounds, expected):
@@ -217,9 +218,9 @@ def test_a_run_without_its_models_fails_and_can_be_resumed(start, tmp_path):
     (tmp_path / "how").write_text("reads, full")
     for device in range(2):
         (tmp_path / f"waits-{device}").touch()
-    assert "free some disk space, then hearsay resume" in finish(start(*LAUNCH), 1)
+    assert "once they can be, hearsay resume" in finish(start(*LAUNCH), 1)
     assert re.search(
-        r"to resume +hearsay resume run -- .* train.py", finish(start("status", "run", script=()))
+        r"to resume +hearsay resume run -- .* train.py", finish(start("status", "run", script=()), 1)
     )
     (tmp_path / "how").write_text("reads")
     finish(start("resume", "run", "--no-figure"))
@@ -308,3 +309,16 @@ def test_a_resume_without_a_stored_model_keeps_the_earlier_ones(start, tmp_path)
             mark.unlink()
     [kept] = tmp_path.glob("run/superseded/*/device-0.safetensors")
     assert load_file(kept)["weight"].item() == 5
+
+
+def test_a_stopped_baseline_is_resumed_with_its_run(start, tmp_path):
+    script = COUNTING_SCRIPT.replace("== 5 and", '== 5 and __import__("os").environ["HEARSAY_COMPARE"] and')
+    (tmp_path / "train.py").write_text(script)
+    process = start(*LAUNCH, "--compare=isolated")
+    wait_for_round_five(process, tmp_path)
+    process.send_signal(signal.SIGINT)
+    assert "train.py continues the run" in finish(process, 130)
+    assert "hearsay resume run -- " in finish(start("status", "run", script=()))
+    finish(start("resume", "run", "--no-figure"))
+    summary = json.loads((tmp_path / "run/summary.json").read_text())
+    assert summary["compare"]["isolated"]["how"] == "finished"

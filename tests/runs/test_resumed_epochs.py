@@ -117,6 +117,10 @@ def seeded_stop(seed):
         *map(seeded_stop, range(10)),
         *(pytest.param(place, signal.SIGKILL, marks=RELEASE) for place in ("0 1", "1 end")),
         pytest.param("1 end", signal.SIGTERM, marks=RELEASE),
+        *(
+            pytest.param(f"0 {file}", signal.SIGKILL, marks=RELEASE)
+            for file in ("3.rank-0.safetensors", "3.safetensors")
+        ),
     ],
 )
 def test_a_stop_of_all_devices_changes_nothing(scripts, uninterrupted, place, number):
@@ -143,6 +147,8 @@ def test_a_stop_of_all_devices_changes_nothing(scripts, uninterrupted, place, nu
         (["aggregation.staleness_rounds=1"], {}),
         (["codec.kind=top_k", "aggregation.step=0.2", "radio.packet_loss=0.1", "model.local=['4.*']"], {}),
         (["transport.kind=gloo"], {}),
+        (['fault=[{kind="slow", devices=[1], round=2, rounds=6, wall_s=0.01}]'], {}),
+        ([], {"PLAIN": "1"}),
     ],
     ids=str,
 )
@@ -158,6 +164,7 @@ def test_a_wrong_resume_is_refused_and_loses_nothing(scripts, uninterrupted):
     folder = scripts.stop("wrong", "0 20", signal.SIGTERM)
     for old, new, line in [
         ("nn.Dropout(0.1), ", "", "other tensors"),
+        ("peer.epochs(num_epochs", "peer.epochs(2", "the loop has 2 epochs"),
         ("scaler, noise, best)", "scaler)", "pass the same optimisers and objects"),
         ("peer.epochs(num_epochs, scheduler, scaler, noise, best)", "range(9)", "has not called"),
     ]:
@@ -184,7 +191,7 @@ def test_a_device_that_rejoins_gets_the_epoch_and_advances_its_schedule(scripts)
     folder = scripts.run("rejoins", "devices=3", CRASH="4")
     assert [one[3] for one in results(folder).values()] == [EPOCHS] * 3
     summary = json.loads((folder / "run/summary.json").read_text())
-    assert "lack their effect: GradScaler, dict" in str(summary["warnings"])
+    assert "missed epochs: GradScaler, dict" in str(summary["warnings"])
     assert "outlasted" not in str(summary["warnings"])
 
 

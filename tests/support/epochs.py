@@ -16,7 +16,7 @@ training.local_steps = 3
 device.cycles_per_sample = "auto"
 """
 SCRIPT = f"""\
-import copy, json, os, pathlib, random, threading
+import copy, json, os, pathlib, random, sys, threading
 import numpy as np, torch, hearsay
 from torch import nn
 
@@ -28,6 +28,12 @@ def hold(place):
         if os.getenv("CRASH"):
             os._exit(1)
         threading.Event().wait()
+
+def hold_at_file(event, arguments):
+    if event == "os.rename" and "-epoch-" in (name := os.path.basename(arguments[1])):
+        hold(name.partition("-epoch-")[2])
+
+sys.addaudithook(hold_at_file)
 
 def error():
     with torch.no_grad():
@@ -70,7 +76,8 @@ with hearsay.join(joined, optimiser, score="error", higher_is_better=False, **si
             scaler.update()
             peer.step(loss)
         scheduler.step()
-        peer.average()
+        if not os.getenv("PLAIN"):
+            peer.average()
         peer.log(error=error())
         if epoch < int(os.getenv("BEST_BEFORE", 0)) and error() < best["error"]:
             best.update(error=error(), weights=copy.deepcopy(model.state_dict()))
@@ -81,11 +88,13 @@ with hearsay.join(joined, optimiser, score="error", higher_is_better=False, **si
         model.load_state_dict(best["weights"])
     else:
         peer.average(exact=True)
-    peer.log(last_error=error())
+    peer.log(last_error=error(), last_loss=loss)
 result = [error(), peer.round, scaler.get_scale(), scheduler.last_epoch, torch.rand(1).item()]
 pathlib.Path(f"result-{{peer.device}}-{{peer.rank}}.json").write_text(json.dumps(result))
 """
-"""It waits at the step or at the `end` that the file `hold` names, once, and then creates `held`.
+"""It waits once where the file `hold` says: at a step, at the `end`, or amid storing an epoch.
+
+It then creates `held`.
 
 With CRASH, it dies there instead, and the other devices stay in that epoch until it is back.
 """

@@ -28,8 +28,9 @@ class ScriptStart:
         self._epochs: dict[int, int | None] = {}
         for part in nx.connected_components(graph.subgraph(scripts)):
             epoch = self._common_epoch(part)
-            for device in part if epoch is not None else ():
-                self._stored.pop(device, None)
+            if epoch is not None:
+                for device in part:
+                    self._stored.pop(device, None)
             self._epochs |= dict.fromkeys(part, epoch)
             self._sources |= dict.fromkeys(part, self._newest(part))
         self._root = self._newest(scripts) if scripts else 0
@@ -39,8 +40,10 @@ class ScriptStart:
         stored = [self._stored[device].epochs for device in devices if device in self._stored]
         if not (stored and all(stored)):
             return None
+        if all(self._stored[device].has_finished for device in devices if device in self._stored):
+            return 0
         # A device that was cut off may have ended an epoch in another round than the others.
-        each = [{(epoch, rounds) for epoch, (rounds, _) in own.items()} for own in stored]
+        each = [{(epoch, one.rounds) for epoch, one in own.items()} for own in stored]
         if len(stored) == len(devices) and (common := set.intersection(*each)):
             return max(common)[0]
         return 0 if all(1 in own for own in stored) else None

@@ -26,7 +26,7 @@ def read_health(folder: Path) -> Health:
     given = folder
     folder = last_stage(folder)
     health = _read_health(folder)
-    if health.role == "coordinator" or health.state == "stopped":
+    if health.role == "coordinator" or health.state in ("stopped", "dead"):
         health.resume = _how_to_resume(given, health)
     try:
         policy = remembered_policy(folder)
@@ -41,11 +41,7 @@ def _how_to_resume(folder: Path, health: Health) -> str | None:
     """Return the command that continues a run, unless it has finished or is under way."""
     if health.role == "site":
         return "repeat the command that started this site"
-    summary = {}
-    with suppress(OSError, ValueError):
-        summary = read_object(last_stage(folder) / "summary.json")
-    is_cut_short = health.state in ("stopped", "failed", "dead") and summary.get("how") != "finished"
-    if not (is_cut_short or (health.state == "finished" and summary.get("devices_without_model"))):
+    if health.state not in ("finished", "stopped", "failed", "dead"):
         return None
     from coordinator.launch.resuming import resume_command
 
@@ -142,6 +138,9 @@ def _of_run(folder: Path) -> Health:
         ended_s = (folder / SUMMARY).stat().st_mtime
         if how == "finished" and (reason := summary.get("invalid_reason")):
             status.state, status.last_error = "failed", Note(message=reason, time_s=ended_s)
+        elif summary.get("devices_without_model"):
+            status.state = "failed"
+            status.last_error = Note(message="not all models could be written", time_s=ended_s)
         elif lost := ", ".join(map(str, summary.get("devices_lost", ()))):
             status.last_error = Note(message=f"devices lost until the end: {lost}", time_s=ended_s)
     health = health_of(status, None, time())

@@ -53,6 +53,7 @@ _PLAIN_STATE = (
     *("_num_rounds", "_num_steps", "_num_counted", "_num_optimisers"),
     *("_has_trained", "_has_torch_step", "_knows_start", "_is_full"),
 )
+"""Stored epochs have these names, and those of the attributes of `Learning` and `ClassifierLosses`."""
 
 
 def _fingerprint(row: Row) -> int:

@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from node.host.checkpoint import DamagedCheckpoint, State, read_checkpoint
-from node.script.epochs.files import EpochFiles
+from node.script.epochs import device as on_device
 from node.script.epochs.process_state import ProcessState
+from node.script.epochs.stored import EpochFiles
 from node.script.first_rank.rounds import RankRounds
 from node.script.joining import JoinArguments
 from node.script.rounds import ScriptRounds
 from node.script.stored_model import try_to_write
 from protocol.errors import BadInput
-from protocol.host.notes import note, warn
 
 
 class EpochLoop:
@@ -39,7 +39,7 @@ class EpochLoop:
         num_epochs: int,
     ) -> "EpochLoop | None":
         """Return the loop, restored to its first epoch; None if the run stores nothing. Raises BadInput."""
-        found = rounds.on_first_rank("peer.epochs()", lambda first, _: first.begin_epochs())
+        found = rounds.on_first_rank("peer.epochs()", lambda first, _: on_device.begin(first))
         if found is None:
             return None
         if rounds.group.is_sharded:
@@ -48,6 +48,11 @@ class EpochLoop:
                 "torch.distributed.checkpoint"
             )
         folder, device, own_epoch = found
+        if own_epoch and own_epoch >= num_epochs:
+            raise BadInput(
+                f"peer.epochs: the loop has {num_epochs} epochs, and the run was stopped after {own_epoch}; "
+                "resume with the command and options of the first start"
+            )
         loop = cls(rounds, EpochFiles(Path(folder), device), ProcessState(arguments, objects), num_epochs)
         loop._restore(own_epoch)
         return loop
@@ -56,16 +61,19 @@ class EpochLoop:
         saved = self._read(own_epoch) if own_epoch else None
         if saved:
             self._state.restore(saved)
-        self.epoch, is_new = self._on_first_rank(lambda first, _: first.find_epoch(self._num_epochs))
+        self.epoch, is_stored = self._on_first_rank(
+            lambda first, _: on_device.find_epoch(first, self._num_epochs)
+        )
         if self.epoch < self._num_epochs:
             self._state.warn_of_missed_epochs(self.epoch)
             self._state.advance_to(self.epoch)
         if saved:
             self._state.restore_generators(saved)
-        if is_new:
+        # A later epoch, which others lack, is trained again.
+        kept = self._on_first_rank(lambda first, _: first.stored.epochs.delete_others())
+        self._files.keep_only(kept, self._rounds.group.rank)
+        if is_stored:
             self._store()
-        else:  # a later epoch, which others lack, is trained again
-            self._files.keep_only(range(self.epoch + 1))
 
     def _read(self, epoch: int) -> State:
         group = self._rounds.group
@@ -80,6 +88,10 @@ class EpochLoop:
             )
         return saved
 
+    def begin_epoch(self) -> None:
+        """Check that the script still uses the objects that are stored."""
+        self._state.objects.warn_if_replaced()
+
     def end_epoch(self) -> None:
         """End the round, wait for all devices, and store the state; raises BadInput or Leave."""
         self.epoch += 1
@@ -89,19 +101,18 @@ class EpochLoop:
             self._store()
 
     def _meet(self, first: ScriptRounds, _: list[float]) -> bool:
-        for optimiser in () if self._has_checked_optimisers else first.optimisers_in_use:
-            if not self._state.includes(optimiser):
-                warn(
-                    f"peer.epochs: a resume would lose the state of {type(optimiser).__name__}; pass it, too"
-                )
-        self._has_checked_optimisers = True
-        if not (are_all_in_loop := bool(first.end_epoch(self.epoch))):
-            note("peer.epochs: no further epoch is stored, since another device has left its loop")
-        return are_all_in_loop
+        if not self._has_checked_optimisers:
+            self._has_checked_optimisers = True
+            self._state.warn_of_others(first.optimisers_in_use)
+        return on_device.meet(first, self.epoch).is_stored
 
     def _store(self) -> None:
+        # A resume repeats the last epoch, since the code after the loop may read variables that it sets.
+        if self.epoch >= self._num_epochs:
+            return
         group = self._rounds.group
-        self._files.keep_only(self._on_first_rank(lambda first, _: first.stored.epochs_to_keep(self.epoch)))
+        kept = self._on_first_rank(lambda first, _: first.stored.epochs.make_room(self.epoch))
+        self._files.keep_only(kept, group.rank)
         state = self._state.read() | {"num_ranks": group.size}
         is_written = try_to_write(self._files.of(self.epoch, group.rank), state)
         self._on_first_rank(

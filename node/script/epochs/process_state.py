@@ -1,21 +1,18 @@
 """The part of an epoch's state that belongs to one process: optimisers, generators and the user's objects."""
 
-import random
 import warnings
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, TypeGuard
 
-import numpy as np
 import torch
-from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
+from torch.optim.lr_scheduler import ChainedScheduler, LRScheduler, ReduceLROnPlateau
 
-from node.host.checkpoint import State, forms_of
+from node.host.checkpoint import State
 from node.learning.global_state.seeded import generator_states, set_generator_states
+from node.script.epochs.objects import GENERATORS, Objects, is_stateful
 from node.script.joining import JoinArguments
 from node.script.model import as_module
 from node.script.optimisers import unwrap, with_wrappers
-from protocol.errors import BadInput, RunError
 from protocol.host.notes import warn
 
 
@@ -26,30 +23,28 @@ class ProcessState:
         """Raise BadInput for an object that cannot be restored."""
         self._module = as_module(arguments.model)
         self.processor = next(self._module.parameters()).device
-        optimisers = with_wrappers(arguments.optimiser)
-        # A stored copy of the joined model would replace the one that a device gets when it rejoins.
-        self._given = [one for one in objects if not self._is_joined(one, optimisers)]
-        self._objects = [*(one for one in optimisers if hasattr(one, "load_state_dict")), *self._given]
-        self._first_steps = {one: one.last_epoch for one in self._given if _counts_steps(one)}
+        self._optimisers = [one for one in with_wrappers(arguments.optimiser) if is_stateful(one)]
+        self.objects = Objects([*self._optimisers, *objects], self._module)
+        schedulers = [one for one in self.objects.all if isinstance(one, LRScheduler)]
+        self._first_steps = {
+            one: _steps_of(one) for one in schedulers if not isinstance(one, ReduceLROnPlateau)
+        }
+        self._others = [one for one in self.objects.all if all(one is not it for it in self._optimisers)]
         self._num_epochs = 0
         """The epochs that the schedulers have seen."""
         self.read()
         has_schedule = any("initial_lr" in one.param_groups[0] for one in unwrap(arguments.optimiser))
-        if has_schedule and not any(_may_be_scheduler(one) for one in self._given):
+        if has_schedule and not any(map(_may_be_scheduler, self._others)):
             warn("peer.epochs: the optimiser has a scheduler, which a resume would restart; pass it, too")
 
-    def _is_joined(self, one: object, optimisers: Sequence[object]) -> bool:
-        if isinstance(one, torch.nn.Module):
-            return as_module(one) in set(self._module.modules())
-        return any(one is optimiser for optimiser in optimisers)
-
-    def includes(self, optimiser: object) -> bool:
-        """Say whether the state of an optimiser is stored."""
-        return any(optimiser in (one, getattr(one, "optimizer", None)) for one in self._stateful)
-
-    @property
-    def _stateful(self) -> list[Any]:
-        return [one for one in self._objects if hasattr(one, "load_state_dict")]
+    def warn_of_others(self, optimisers: Iterable[object]) -> None:
+        """Name those of some optimisers whose state is not stored."""
+        stored = set(map(id, self.objects.all))
+        for optimiser in optimisers:
+            if id(optimiser) not in stored:
+                warn(
+                    f"peer.epochs: a resume would lose the state of {type(optimiser).__name__}; pass it, too"
+                )
 
     def read(self) -> State:
         """Return the present state, without copying its tensors; raises BadInput."""
@@ -57,29 +52,17 @@ class ProcessState:
         if self.processor.type != "cpu":
             generators["accelerator"] = torch.get_device_module(self.processor).get_rng_state(self.processor)
         return {
-            "types": [type(one).__name__ for one in self._objects],
-            "objects": [_checked_state_of(one) for one in self._objects],
+            **self.objects.read(),
             "num_epochs": self._num_epochs,
             "training": [layer.training for layer in self._module.modules()],
             "requires_grad": [one.requires_grad for one in self._module.parameters()],
             "generators": generators,
+            "on_processor": torch.zeros(1, device=self.processor),  # or host tensors would be read onto a GPU
         }
 
     def restore(self, state: State) -> None:
         """Continue from such a state, apart from the global generators; raises BadInput."""
-        if (types := [type(one).__name__ for one in self._objects]) != state["types"]:
-            raise BadInput(
-                f"peer.epochs: the run has stored {', '.join(state['types']) or 'no objects'}, and the "
-                f"script has {', '.join(types) or 'none'}; pass the same optimisers and objects as before"
-            )
-        for one, saved in zip(self._objects, state["objects"], strict=True):
-            try:
-                _restore(one, saved)
-            except (ValueError, KeyError, RuntimeError) as error:
-                raise BadInput(
-                    f"peer.epochs: the {type(one).__name__} cannot load its stored state "
-                    f"({' '.join(str(error).split())[:200]}); create it as it was when the run stopped"
-                ) from error
+        self.objects.restore(state)
         for layer, is_training in zip(self._module.modules(), state["training"], strict=False):
             layer.training = is_training
         for parameter, is_trained in zip(self._module.parameters(), state["requires_grad"], strict=False):
@@ -101,81 +84,38 @@ class ProcessState:
         """Give the schedulers the steps of missed epochs, once an epoch has shown how many that are."""
         if not 0 < self._num_epochs < epoch:
             return
+        # All are counted first, since a chained scheduler also steps its parts.
+        per_epoch = {
+            one: (_steps_of(one) - first) / self._num_epochs for one, first in self._first_steps.items()
+        }
         with warnings.catch_warnings(action="ignore"):  # of steps without the optimiser's
             for scheduler, first in self._first_steps.items():
-                per_epoch = (scheduler.last_epoch - first) / self._num_epochs
                 with suppress(ValueError):  # OneCycleLR has reached its end
-                    for _ in range(round(per_epoch * (epoch - self._num_epochs))):
+                    for _ in range(first + round(per_epoch[scheduler] * epoch) - _steps_of(scheduler)):
                         scheduler.step()
         self._num_epochs = epoch
 
     def warn_of_missed_epochs(self, epoch: int) -> None:
         """Name the objects that stay behind if the loop continues with a later epoch than their own."""
-        behind = [one for one in self._given if not (_counts_steps(one) or _is_generator(one))]
-        if behind and self._num_epochs < epoch:
-            names = ", ".join(dict.fromkeys(type(one).__name__ for one in behind))
-            warn(f"peer.epochs: a device has missed epochs, and these objects lack their effect: {names}")
+        advanced = set(map(id, self._first_steps)) if self._num_epochs else set()
+        given = self.objects.given[len(self._optimisers) :]
+        names = [
+            type(one).__name__ for one in given if not (id(one) in advanced or isinstance(one, GENERATORS))
+        ]
+        if names and self._num_epochs < epoch:
+            warn(
+                "peer.epochs: these objects of a restarted script were not advanced over its missed epochs: "
+                + ", ".join(dict.fromkeys(names))
+            )
 
 
-def _counts_steps(one: object) -> TypeGuard[LRScheduler]:
-    return isinstance(one, LRScheduler) and not isinstance(one, ReduceLROnPlateau)
+def _steps_of(scheduler: LRScheduler) -> int:
+    return (
+        _steps_of(scheduler._schedulers[0])
+        if isinstance(scheduler, ChainedScheduler)
+        else scheduler.last_epoch
+    )
 
 
 def _may_be_scheduler(one: object) -> bool:
     return hasattr(one, "optimizer") or hasattr(one, "scheduler")
-
-
-def _is_generator(one: object) -> bool:
-    return isinstance(one, torch.Generator | np.random.Generator | np.random.RandomState | random.Random)
-
-
-def _checked_state_of(one: object) -> object:
-    try:
-        state = _state_of(one)
-        forms_of({"": state})
-    except (RunError, RuntimeError, TypeError) as error:
-        reason = str(error).partition(";")[0]
-        raise BadInput(
-            f"peer.epochs: cannot store the {type(one).__name__} ({reason}); keep only tensors, arrays and "
-            "plain values in it, such as a copy of a state_dict()"
-        ) from error
-    return state
-
-
-def _state_of(one: Any) -> object:  # noqa: ANN401
-    match one:
-        case torch.Generator():
-            return one.get_state()
-        case np.random.Generator():
-            return one.bit_generator.state
-        case np.random.RandomState():
-            return one.get_state()
-        case random.Random():
-            return one.getstate()
-        case dict() | list() | torch.Tensor():
-            return one
-    if hasattr(one, "state_dict") and hasattr(one, "load_state_dict"):
-        return one.state_dict()
-    advice = "pass objects with state_dict and load_state_dict, generators, or a dict of values"
-    if isinstance(one, torch.utils.data.DataLoader):
-        advice = "leave it out, and pass only its generator, if it has one"
-    raise BadInput(f"peer.epochs: cannot restore an object of type {type(one).__name__}; {advice}")
-
-
-def _restore(one: Any, saved: Any) -> None:  # noqa: ANN401
-    match one:
-        case torch.Generator() | np.random.RandomState():
-            one.set_state(saved)
-        case np.random.Generator():
-            one.bit_generator.state = saved
-        case random.Random():
-            one.setstate(saved)
-        case dict():
-            one.clear()
-            one.update(saved)
-        case list():
-            one[:] = saved
-        case torch.Tensor():
-            one.detach().copy_(saved)
-        case _:
-            one.load_state_dict(saved)

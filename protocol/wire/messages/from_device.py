@@ -97,6 +97,14 @@ class Score(Message):
         return min(values) if self.higher_is_better else max(values)
 
 
+class StoredEpoch(Message):
+    """The end of an epoch of `peer.epochs`, from which a script can continue exactly."""
+
+    rounds: Annotated[int, Field(ge=0, lt=2**31)]
+    first_report: Annotated[int, Field(ge=0, lt=2**31)]
+    """The first round that the script then reports again."""
+
+
 class StoredRounds(Message):
     """The model that an earlier process of a script has stored in the same run."""
 
@@ -106,8 +114,9 @@ class StoredRounds(Message):
     """Whether the script has saved the state of its peer; it then chooses the round by loading that."""
     is_loaded: bool = False
     """Whether the script has joined with weights from a checkpoint of its own, which replace that model."""
-    epochs: dict[NonNegativeInt, tuple[NonNegativeInt, NonNegativeInt]] = Field(default_factory=dict)
-    """For each stored epoch of `peer.epochs`: its rounds, and the first round that a resume reports again."""
+    epochs: dict[NonNegativeInt, StoredEpoch] = Field(default_factory=dict)
+    has_finished: bool = False
+    """Whether the script has finished, and has kept its epochs only for others."""
 
 
 class Ready(Message):

@@ -1,6 +1,8 @@
 """The parts of `peer.epochs`: what it can restore, what it refuses, and which epoch the devices choose."""
 
+import copy
 import random
+from collections import defaultdict
 from types import SimpleNamespace
 
 import networkx as nx
@@ -15,17 +17,22 @@ from coordinator.control.start.script_start import ScriptStart
 from node.host.checkpoint import read_checkpoint, write_checkpoint
 from node.host.processor import CPU
 from node.script.epochs.process_state import ProcessState
+from node.script.epochs.stored import EpochFiles, StoredEpochs
 from node.script.joining import JoinArguments
 from node.script.optimisers import describe
+from node.script.restart_watch import RestartWatch
 from protocol.errors import BadInput
 from protocol.host.notes import take_warnings
-from protocol.wire.messages.from_device import Score, StoredRounds
+from protocol.wire.messages.from_device import Score, StoredEpoch, StoredRounds
 from tests.support.rehearsal import rehearse, scripted
 from tests.support.scripts import all_warnings
 
 SCHEDULERS = {
     "cosine": lambda it: lr_scheduler.CosineAnnealingLR(it, 40),
     "one cycle": lambda it: lr_scheduler.OneCycleLR(it, 0.1, total_steps=40),
+    "chained": lambda it: lr_scheduler.ChainedScheduler(
+        [lr_scheduler.LinearLR(it), lr_scheduler.ExponentialLR(it, 0.9)]
+    ),
     "lambda": lambda it: lr_scheduler.LambdaLR(it, lambda step: 1 / (1 + step)),
     "sequential": lambda it: lr_scheduler.SequentialLR(
         it, [lr_scheduler.LinearLR(it), lr_scheduler.MultiStepLR(it, [4, 4, 9])], [10]
@@ -82,12 +89,13 @@ def test_generators_values_and_flags_are_restored_in_place(tmp_path):
 
     first, second = process(), process()
     own, other = objects(1), objects(2)
+    before = ProcessState(first.arguments, own)
     own[4].update(best=np.float32(0.5), weights=first.model.state_dict())
     own[5].append((1, float("inf")))
     own[6] += 3
     first.model[1].eval()
     first.model[0].bias.requires_grad_(False)
-    saved = through_a_file(ProcessState(first.arguments, own), tmp_path)
+    saved = through_a_file(before, tmp_path)
     expected = draws(own), torch.rand(1)
     state = ProcessState(second.arguments, other)
     state.restore(saved)
@@ -98,12 +106,38 @@ def test_generators_values_and_flags_are_restored_in_place(tmp_path):
     assert [one.requires_grad for one in second.model.parameters()] == [True, False]
 
 
+def test_first_entries_keep_their_identity_and_later_ones_are_new(tmp_path):
+    def begin():
+        it = process()
+        it.history, it.alpha, it.ema = defaultdict(list), nn.Parameter(torch.zeros(1)), nn.Linear(1, 1)
+        it.best = {
+            "weights": it.model.state_dict(),
+            "history": it.history,
+            "own": [it.alpha, it.ema, it.model],
+        }
+        it.state = ProcessState(it.arguments, [it.best])
+        return it
+
+    first, second = begin(), begin()
+    first.history["loss"].append(0.5)
+    first.alpha.data += 2
+    first.best["weights"] = copy.deepcopy(first.model.state_dict())
+    before = copy.deepcopy(second.model.state_dict())
+    second.state.restore(through_a_file(first.state, tmp_path))
+    assert (second.history, second.alpha.item()) == ({"loss": [0.5]}, 2)
+    assert second.best["history"] is second.history
+    assert second.best["own"][2] is second.model
+    torch.testing.assert_close(second.ema.state_dict(), first.ema.state_dict())
+    torch.testing.assert_close(second.best["weights"], first.model.state_dict())
+    torch.testing.assert_close(second.model.state_dict(), before)
+
+
 @pytest.mark.parametrize(
     ("one", "line"),
     [
         (0.0, "type float; pass .* a dict"),
         (torch.utils.data.DataLoader([1]), "type DataLoader; leave it out"),
-        ({"best": nn.Linear(1, 1)}, "cannot store the dict .*Linear"),
+        ({"best": object()}, "cannot store the dict .*object"),
     ],
 )
 def test_what_cannot_be_restored_is_named(one, line):
@@ -152,6 +186,22 @@ def test_steps_outside_the_loop_are_refused(options):
         loop(**options)
 
 
+@pytest.mark.parametrize("is_in_place", [True, False])
+def test_a_dict_that_the_script_replaces_is_named(is_in_place):
+    def script(_):
+        best = {}
+        with hearsay.join(nn.Linear(1, 1)) as peer:
+            for epoch in peer.epochs(3, best, {"literal": 0}):
+                peer.step()
+                if is_in_place:
+                    best.update(epoch=epoch)
+                else:
+                    best = {"epoch": epoch}
+
+    warnings = all_warnings(rehearse(scripted(devices=2), script=script))
+    assert ("has replaced a dict" in str(warnings)) != is_in_place
+
+
 def test_an_optimiser_that_is_not_stored_is_named():
     assert "would lose the state of AdamW" in str(all_warnings(loop(joins_optimiser=False)[0]))
 
@@ -168,7 +218,7 @@ def test_an_optimiser_that_is_not_stored_is_named():
 )
 def test_connected_devices_continue_from_their_newest_common_epoch(stored, expected):
     def ready(epochs):
-        rounds = {epoch: (10 * epoch, 0) for epoch in epochs or ()}
+        rounds = {epoch: StoredEpoch(rounds=10 * epoch, first_report=0) for epoch in epochs or ()}
         found = StoredRounds(rounds=7, air_s=0.0, has_own_checkpoints=False, epochs=rounds)
         return SimpleNamespace(
             optimiser=describe([]), frozen_hash="", stored=None if epochs is None else found
@@ -177,3 +227,42 @@ def test_connected_devices_continue_from_their_newest_common_epoch(stored, expec
     start = ScriptStart(nx.Graph({0: [1], 2: []}), dict(enumerate(map(ready, stored))))
     assert [start.first_model(device).epoch for device in range(3)] == expected
     assert (start.resume(0) is None) == (expected[0] is not None)
+
+
+def test_a_lost_device_keeps_its_epochs_alive_until_it_returns(tmp_path):
+    epochs = StoredEpochs(EpochFiles(tmp_path, 0))
+    (tmp_path / "checkpoints").mkdir()
+
+    def store(epoch, cut):
+        epochs.note_cut(cut)
+        epochs.files.keep_only(epochs.make_room(epoch), rank=0)
+        for rank in (0, None):
+            epochs.files.of(epoch, rank).touch()
+        epochs.numbers.append(epoch)
+        return list(epochs.files.existing())
+
+    assert [store(epoch, cut=epoch > 4) for epoch in range(1, 9)][3::4] == [[3, 4], [3, 4, 7, 8]]
+    epochs.finish()
+    assert epochs.files.finished.exists()
+    assert store(9, cut=0) == [8, 9]
+    epochs.files.of(10, rank=1).touch()  # a faster rank is ahead
+    epochs.files.keep_only(epochs.make_room(10), rank=0)
+    assert list(epochs.files.existing()) == [9, 10]
+    epochs.finish()
+    assert not list(tmp_path.glob("checkpoints/*"))
+
+
+@pytest.mark.parametrize("kind", [torch.optim.SGD, torch.optim.Adagrad])
+@pytest.mark.parametrize(("rates", "warns"), [([3, 2, 1], True), ([3, 3], False), ([3, 1, 3, 1], False)])
+def test_only_a_schedule_that_never_returns_to_its_first_rate_has_restarted(kind, rates, warns):
+    optimiser = kind(nn.Linear(1, 1).parameters(), lr=3)
+    watch = RestartWatch([optimiser])
+    watch.before_first_step()
+    for rate in rates:
+        optimiser.param_groups[0]["lr"] = rate
+        watch.add_round()
+    resumed = RestartWatch([kind(nn.Linear(1, 1).parameters(), lr=3)])
+    resumed.load_state_dict(watch.state_dict())
+    take_warnings()
+    resumed.before_first_step()
+    assert bool(take_warnings()) == warns
