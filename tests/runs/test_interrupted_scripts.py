@@ -234,9 +234,10 @@ model = torch.nn.Linear(1, 1, bias=False)
 torch.nn.init.zeros_(model.weight)
 crashed = pathlib.Path("crashed")
 with hearsay.join(model) as peer:
-    if peer.device and crashed.exists():
-        pathlib.Path("returned").touch()
-    for step in range({ROUNDS} * (1 + 4 * pathlib.Path("returned").exists())):
+    is_back = peer.device and crashed.exists()
+    for step in range({ROUNDS} * (1 + 4 * is_back)):
+        if is_back and step == 1:  # its neighbour waits for it only after its first frame
+            pathlib.Path("returned").touch()
         if step == 3 and peer.device and not crashed.exists():
             crashed.touch()
             os._exit(1)
@@ -250,7 +251,7 @@ with hearsay.join(model) as peer:
 
 
 def test_a_restarted_script_does_not_train_past_the_end_of_the_others(start, tmp_path):
-    """After its return it has 40 steps left, and its neighbour three."""
+    """After its return it has 39 steps left, and its neighbour three."""
     (tmp_path / "train.py").write_text(REPEATS_ITS_LOOP)
     finish(start(*LAUNCH))
     summary = json.loads((tmp_path / "run/summary.json").read_text())
