@@ -26,7 +26,7 @@ def write_run(folder, settings, accuracies, step_s=1.0):
     with EventLog.create(folder, Log()) as log:
         log.append(STARTED)
         for round_, accuracy in enumerate(accuracies):
-            cost = make_cost(air_s=step_s * (round_ + 1), compute_j=step_s, idle_j=0)
+            cost = make_cost(air_s=step_s * (round_ + 1), compute_j=step_s, idle_j=0, tx_bytes=40)
             for device in range(3):
                 log.append(
                     make_report(device, round_, accuracy=accuracy, cost=cost, bytes_sent=100, links={})
@@ -93,8 +93,9 @@ def test_costs_need_all_seeds_to_reach_the_target(runs):
     assert costs.loc[1].isna().all()
     assert costs.loc[2].tolist() == [1.5, 450, 1.5, 4.5]
     text = succeed("table", runs, "--x", "radio.snr_db", "--target", "0.45", "--band", "std")
-    assert "ring 10 2 0.800 ± 0.141 2 1.50 ± 0.71 (4.5 ± 2.1)e-4 1.50 ± 0.71 4.5 ± 2.1" in " ".join(
-        text.split()
+    assert (
+        "ring 10 2 0.800 ± 0.141 2 1.50 ± 0.71 (4.5 ± 2.1)e-4 (1.80 ± 0.85)e-4 1.50 ± 0.71 4.5 ± 2.1"
+        in " ".join(text.split())
     )
 
 

@@ -235,8 +235,9 @@ def test_wall_clock_run(whole_run):
     summary = run.summary
     simulated = {what: value for what, value in summary.items() if "air_s" in what or "joules" in what}
     assert simulated.keys() == {
-        *(f"{what}air_s" for what in ("", "compute_", "tx_", "slot_wait_")),
+        *(f"{what}air_s" for what in ("", "compute_", "tx_", "slot_wait_", "extra_")),
         *(f"joules{what}" for what in ("", "_compute", "_tx", "_rx", "_idle", "_per_device", "_per_link")),
+        "joules_extra",
     }
     assert simulated.pop("joules_per_device") == []
     assert simulated.pop("joules_per_link") == {}
