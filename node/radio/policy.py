@@ -67,12 +67,12 @@ class DevicePolicy:
         return self.decider.is_private or self.energy is not None
 
     def affordable_at_server(
-        self, round_: int, decided: Decisions, private: Mapping[int, Private], *, one_by_one: bool = False
+        self, round_: int, decided: Decisions, private: Mapping[int, Private], left: Decisions | None = None
     ) -> Decisions:
         """Return a server's decision without the devices whose batteries cannot pay for it.
 
-        one_by_one: of the clients with some charge, only the poorest rests, since that may lower the costs of
-        the others.
+        left: with a custom channel, the part of the decision for which that was called. Of the clients with
+        some charge, only the poorest then rests, since that may improve the channel of the others.
         """
         if self.energy is None:
             return decided
@@ -80,8 +80,9 @@ class DevicePolicy:
         levels_j = self._of_each(private, "battery_j")
         needed_j = self.energy.with_server(round_, decided)
         is_low = _lacks(levels_j, needed_j)
+        decided = left or decided
         wanted_j = np.where(decided.trains | (devices == SERVER), needed_j, np.nan)
-        if one_by_one and (low := np.flatnonzero(is_low & decided.trains & (devices != SERVER))).size:
+        if left and (low := np.flatnonzero(is_low & decided.trains & (devices != SERVER))).size:
             poorest = low[np.argmin(levels_j[low] / needed_j[low])]
             rests = np.isin(devices, low[(low == poorest) | (levels_j[low] == 0)])
             self._watch_reserves(private, wanted_j, rests)

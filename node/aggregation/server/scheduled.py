@@ -263,10 +263,11 @@ class SchedulingServer(ScheduledRole):
         if not (channel and channel.custom):
             return policy.affordable_at_server(round_, decided, private)
         before = channel.custom.snapshot()
+        wanted = decided
         while True:
             policy.decided = decided
             channel.begin_star(round_, np.flatnonzero(decided.sends), np.flatnonzero(decided.trains))
-            affordable = policy.affordable_at_server(round_, decided, private, one_by_one=True)
+            affordable = policy.affordable_at_server(round_, wanted, private, decided)
             if np.array_equal(affordable.trains, decided.trains):
                 return affordable
             channel.custom.load_state_dict(before)
