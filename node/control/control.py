@@ -110,6 +110,8 @@ GONE_WALL_S = 10.0
 """How long a device dials a coordinator that had answered before the device loaded torch."""
 FLUSH_WALL_S = 5.0
 """How long the last messages may take to leave."""
+CLOSE_POLL_MS = 5
+"""Time between two checks whether ZeroMQ has closed a connection; it has no event for that."""
 FILE_STALL_WALL_S = 20.0
 """A connection for files ends if its bytes remain unacknowledged for so long; keepalives do not run then."""
 ZAP_REFUSED = 400
@@ -693,6 +695,11 @@ class Control:
         if old and old.refresh() and old.state.silent_wall_s > MAX_UNANSWERED * KEEPALIVE_WALL_S:
             self.socket.set(zmq.LINGER, 0)  # the outbox has all that is dropped
             self.socket.disconnect(self._url)
+            # ZeroMQ keeps the old connection until the socket is used again. After a reset, it would dial
+            # with the same routing id, and the coordinator would never read the new connection.
+            deadline = self._clock() + GONE_WALL_S
+            while old.has_descriptor and self._clock() < deadline:
+                self.socket.poll(CLOSE_POLL_MS)
             self.socket.connect(self._url)
             self._follower.connection = None
 

@@ -464,6 +464,20 @@ def test_rejoin_is_repeated_until_a_connection_lasts(coordinator, joined):
         assert coordinator.receive()[0].kind == "rejoin"
 
 
+def test_replaced_connection_is_closed_before_the_device_goes_on(coordinator, joined, monkeypatch):
+    """If it were reset later, it would dial again, and take the routing id from its successor."""
+    coordinator.router.set(zmq.ROUTER_HANDOVER, 1)
+    joined.begin(WELCOME, make_ready(3))
+    monkeypatch.setattr("node.control.control.MAX_UNANSWERED", -1)  # any connection counts as silent
+    for _ in range(30):  # ZeroMQ's thread is often fast enough to close it unasked
+        assert until(lambda: not (joined.absent or joined._must_rejoin()) and joined._follower.connection)
+        old = joined._follower.connection
+        joined._was_away = True
+        assert joined.keeps_waiting()
+        assert not old.has_descriptor
+        assert coordinator.receive()[0].kind == "rejoin"
+
+
 def test_wait_for_bye(coordinator, joined):
     coordinator.send(DEATH, Bye())
     joined.wait_for_bye(DONE)
