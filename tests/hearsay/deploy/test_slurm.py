@@ -197,7 +197,7 @@ class Cluster:
 
         def has_ended():
             found.append(re.search(r"JobState=(\w+)", self("scontrol", "show", "job", job))[1])
-            return found[-1] not in ("PENDING", "RUNNING", "COMPLETING")
+            return found[-1] not in ("PENDING", "CONFIGURING", "RUNNING", "SIGNALING", "COMPLETING")
 
         wait_until(has_ended, wall_s=JOB_WALL_S)
         return found[-1]
