@@ -111,7 +111,10 @@ GONE_WALL_S = 10.0
 FLUSH_WALL_S = 5.0
 """How long the last messages may take to leave."""
 CLOSE_POLL_MS = 5
-"""Time between two checks whether ZeroMQ has closed a connection; it has no event for that."""
+"""How often a device checks whether its replaced connection to the coordinator is closed.
+
+It has to poll, since ZeroMQ reports no event for a connection that `disconnect` ends.
+"""
 FILE_STALL_WALL_S = 20.0
 """A connection for files ends if its bytes remain unacknowledged for so long; keepalives do not run then."""
 ZAP_REFUSED = 400

@@ -71,8 +71,9 @@ class DevicePolicy:
     ) -> Decisions:
         """Return a server's decision without the devices whose batteries cannot pay for it.
 
-        left: with a custom channel, the part of the decision for which that was called. Of the clients with
-        some charge, only the poorest then rests, since that may improve the channel of the others.
+        left: the decision without the clients that already rest, for which a channel function was last
+        called. Of the clients with some charge, only the poorest then rests, since that may improve the
+        channel of the others.
         """
         if self.energy is None:
             return decided
