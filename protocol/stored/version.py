@@ -9,6 +9,7 @@
 7  has further fields in checkpoints and run folders, which a reader of format 6 would ignore or refuse.
 8  is that of release 0.8. The number tells its results from those of 0.7, which are kept as written.
 9  has further fields in logs and summaries, which a reader of format 8 would ignore or refuse.
+10 is that of release 0.10. The number tells its results from those of 0.9, which are kept as written.
 """
 
 import json
@@ -17,7 +18,7 @@ from pathlib import Path
 from protocol.errors import BadInput
 from protocol.host.storage.files import atomic_file, read_stored
 
-FORMAT = 9
+FORMAT = 10
 FORMAT_FILE = "format.json"
 
 
