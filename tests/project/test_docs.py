@@ -253,7 +253,12 @@ def test_side_information_layout():
 def test_control_messages_are_documented():
     table = section(WIRE, "Control plane")
     sent = {"device": FromDevice, "coordinator": FromCoordinator}
-    rows = re.findall(r"^\| `(\w+)` \| (\w+) \|", table, re.MULTILINE)
+    rows = [
+        (kind, sender)
+        for cells in re.findall(r"^\| .+ \| (`.+`) \| (`.+`) \|$", table, re.MULTILINE)
+        for sender, cell in zip(sent, cells, strict=True)
+        for kind in re.findall(r"`(\w+)`", cell)
+    ]
     assert sorted(rows) == sorted(
         (kind.model_fields["kind"].default, sender)
         for sender, union in sent.items()

@@ -1,4 +1,4 @@
-"""Four sites with label-skewed tables, behind NAT and with faults; see docs/developers/deployment.md."""
+"""Four sites with label-skewed tables, behind NAT and with faults."""
 
 import json
 

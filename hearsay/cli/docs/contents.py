@@ -55,6 +55,7 @@ FORMER_PAGES: Mapping[str, str] = {
     "channels": "components",
     "dashboard": "tutorial",
     "data-protection": "site-policy",
+    "developers/deployment": "rules/deployment",
     "dictionary": "consortium",
     "faq": "troubleshooting",
     "hosts": "clusters",
