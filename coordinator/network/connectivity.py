@@ -12,8 +12,7 @@ from protocol.arrays import Floats
 from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.sections.graph import Graph
-
-_NUM_NAMED = 8
+from protocol.wording import first_few, name_devices
 
 
 def check_connected(network: "nx.Graph[int]", graph: Graph, names: Sequence[str], *, is_random: bool) -> None:
@@ -26,13 +25,11 @@ def check_connected(network: "nx.Graph[int]", graph: Graph, names: Sequence[str]
     if len(parts) == 1:
         return
     cut_off = sorted(set(network) - parts[0])
-    named = ", ".join(repr(names[device][:40]) if names else str(device) for device in cut_off[:_NUM_NAMED])
-    more = f" and {len(cut_off) - _NUM_NAMED} more" if len(cut_off) > _NUM_NAMED else ""
+    named = name_devices([repr(names[device][:40]) if names else device for device in cut_off])
     why = ", and these settings rarely give a connected one" if is_random else ""
     raise BadInput(
         f"graph.kind = {short(graph.kind)}: the graph has {len(parts)} components{why}; cut off from the "
-        f"largest: {'device' if len(cut_off) == 1 else 'devices'} {named}{more}; "
-        f"{_what_would_connect(network, graph)}"
+        f"largest: {named}; {_what_would_connect(network, graph)}"
     )
 
 
@@ -86,10 +83,10 @@ def connecting_links(network: "nx.Graph[int]") -> list[tuple[int, int]]:
 
 def describe_links(network: "nx.Graph[int]", links: Sequence[tuple[int, int]]) -> str:
     """Return the words for the links that have connected a graph, with their lengths."""
-    named = ", ".join(f"{a}-{b} ({network.edges[a, b]['distance_m']:.4g} m)" for a, b in links[:_NUM_NAMED])
+    named = first_few(f"{a}-{b} ({network.edges[a, b]['distance_m']:.4g} m)" for a, b in links)
     if len(links) == 1:
         return f"the shortest link that connects it: {named}"
-    return f"the {len(links)} shortest links that connect it: {named}{', ...' * (len(links) > _NUM_NAMED)}"
+    return f"the {len(links)} shortest links that connect it: {named}"
 
 
 def _distances_m(network: "nx.Graph[int]") -> Floats:

@@ -13,6 +13,7 @@ import numpy as np
 
 from hearsay.dashboard.stage_times import Figures
 from protocol.arrays import Floats
+from protocol.wording import duration
 
 FAR_RATIO = 2.0
 """How many times the usual work a device must have to stand out by its mean."""
@@ -53,7 +54,7 @@ class _Lead:
         return self.own_s / max(self.usual_s, 1e-12)
 
     def told(self, what: str) -> str:
-        return f"{what} {_duration(self.own_s)} per round, the others {_duration(self.usual_s)}"
+        return f"{what} {duration(self.own_s)} per round, the others {duration(self.usual_s)}"
 
 
 def find_slowest(wall_s: Figures, compute_air_s: Floats, rounds: int) -> Slowest:
@@ -94,7 +95,3 @@ def _leads_on_host(wall_s: Figures, rounds: int) -> Iterator[_Lead]:
         needed_s = max(MIN_SHARE * np.nanmedian(wall_s["round"][figure]), MIN_LEAD_WALL_S / rounds)
         if stands_out and lead.own_s - lead.usual_s >= needed_s:
             yield lead
-
-
-def _duration(seconds: float) -> str:
-    return f"{seconds * 1e3:.3g} ms" if seconds < 0.9995 else f"{seconds:.4g} s"

@@ -6,6 +6,7 @@ from math import inf, isfinite
 from typing import Literal, NamedTuple, TypeAlias
 
 import hearsay
+from protocol.wording import count
 
 ERROR = 0.05
 """Probability that a verdict is wrong by chance."""
@@ -70,11 +71,6 @@ def judge_count(claim: str, found: Sequence[int], *, noun: str) -> Verdict:
         return Verdict(claim, "inconclusive", "no run was finished")
     outcome: Outcome = "contradicted" if sum(found) else "supported"
     return Verdict(claim, outcome, f"{count(sum(found), noun)} in {count(len(found), 'run')}")
-
-
-def count(number: int, noun: str) -> str:
-    """Write a number with its noun, in the plural if needed."""
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def _judge_case(case: Case, confidence: float) -> _Found:

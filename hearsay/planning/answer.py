@@ -5,16 +5,15 @@ from collections.abc import Iterator
 from hearsay.planning.plan_fields import PlanFields
 from hearsay.planning.work import LIMITS
 from protocol.data.epsilon_caveats import MARK
-
-_UNITS_S = {"days": 86_400, "h": 3600, "min": 60}
+from protocol.wording import duration
 
 
 def answer_lines(plan: PlanFields, *, retransmits: bool = False) -> Iterator[str]:
     """Yield a sentence for each prediction that applies to the run."""
     run = plan.run
     if plan.is_simulated:
-        per_round = _duration(mean_round_air_s(plan))
-        yield f"The run takes {_duration(run.air_s)} of simulated time, {per_round} per round."
+        per_round = duration(mean_round_air_s(plan))
+        yield f"The run takes {duration(run.air_s)} of simulated time, {per_round} per round."
         most_j = max(work.joules for work in run.devices)
         yield f"It uses {run.joules:.4g} J in total, and up to {most_j:.3g} J per device."
     else:
@@ -74,10 +73,3 @@ def _limits(plan: PlanFields) -> Iterator[str]:
 def mean_round_air_s(plan: PlanFields) -> float:
     """Return the mean simulated time of the rounds that take place."""
     return plan.run.air_s / max(plan.run.rounds_taken(plan.rounds))
-
-
-def _duration(seconds: float) -> str:
-    for unit, unit_s in _UNITS_S.items():
-        if seconds >= 2 * unit_s:
-            return f"{seconds / unit_s:,.1f} {unit}"
-    return f"{seconds:.3g} s"

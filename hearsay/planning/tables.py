@@ -14,9 +14,9 @@ from hearsay.planning.convergence.digital_or_analog import DigitalOrAnalog
 from hearsay.planning.convergence.findings import LeastSuccess, PlannedBounds
 from hearsay.planning.convergence.theory import PlannedTheory
 from hearsay.planning.work import LIMITS, PlannedRun, Suggestion
+from protocol.wording import first_few
 
 MAX_DEVICES = 40
-MAX_NAMED = 8
 MAX_PADDED_COLUMNS = 7
 """A table of work with more columns fits 80 characters only without padding."""
 NO_FORECAST = "use the bounds to rank settings; they do not predict the loss"
@@ -258,9 +258,7 @@ def _least(least: LeastSuccess) -> str:
         return f"none ({needed}){instead}"
     missing = ""
     if least.links_below:
-        named = ", ".join(f"{a}-{b}" for a, b in least.links_below[:MAX_NAMED])
-        more = len(least.links_below) - MAX_NAMED
-        missing = f"; below it: {named}" + (f" and {more} more" if more > 0 else "")
+        missing = "; below it: " + first_few(f"{a}-{b}" for a, b in least.links_below)
     return f"{least.probability:.4f} ({needed}; {met}{missing})"
 
 

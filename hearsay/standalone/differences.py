@@ -11,11 +11,11 @@ from protocol.experiment.files.toml_file import without_files
 from protocol.host.network.invitations import parse_address
 from protocol.wire.model_difference import model_difference
 from protocol.wire.presence import Introduction
+from protocol.wording import first_few
 
 OF_A_HOST = ("name", "folder", "recipe", "resources", "log", "runtime.torch_threads", "runtime.join_wall_s")
 """Settings and sections that may differ between devices, like the names of files."""
 GRAPH = "the hash of the graph"
-MAX_NAMED = 3
 MAX_VALUE_CHARACTERS = 60
 
 
@@ -43,10 +43,9 @@ def find_difference(own: Introduction, other: Introduction, device: int) -> str:
         names = [name for name in names if name != GRAPH] or names
         named = [
             f"{name} = {_shown(other.settings.get(name, ''))} (here {_shown(own.settings[name])})"
-            for name in names[:MAX_NAMED]
+            for name in names
         ]
-        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-        return f"device {device} has different settings: {', '.join(named)}{more}; give all devices the same"
+        return f"device {device} has different settings: {first_few(named, 3)}; give all devices the same"
     if len({(one.num_parameters, one.schema_hash, one.payload_bytes) for one in (its, mine)}) > 1:
         return f"device {device} has a different model: {model_difference(its, mine, 'here')}"
     if its.fingerprint != mine.fingerprint:

@@ -19,7 +19,7 @@ Invariants (docs/developers/architecture.md has the states):
 """
 # See docs/decisions/0081-neighbours-take-the-coordinators-decisions.md
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -37,6 +37,7 @@ from protocol.wire.messages.from_coordinator import (
     ResetCorrections,
 )
 from protocol.wire.presence import Introduction, Presence, SitePhase, Starter, Versioned
+from protocol.wording import name_devices
 
 MIN_SILENCE_WALL_S = 10.0
 """Least silence after which a neighbour counts as dead; a call that keeps Python's lock delays heartbeats."""
@@ -317,7 +318,9 @@ class Neighbourhood:
         elif self._done and not running:
             # This error stops a site's restarts, so neighbours that still run get time to connect.
             if self.links.keys() <= self.finished or now_s > MIN_SILENCE_WALL_S:
-                self.failure = BadInput(f"no run is left to join: it has ended at {_devices(self._done)}")
+                self.failure = BadInput(
+                    f"no run is left to join: it has ended at {name_devices(sorted(self._done))}"
+                )
         elif not (running or self._in_phase("joining") or self._num_lacking) and is_linked:
             newest = max(one.saved_rounds for one in self._ready.values())
             if self.own.saved_rounds == newest:  # else it joins those with the newest checkpoint
@@ -379,16 +382,12 @@ class Neighbourhood:
     def describe_wait(self) -> str:
         """Say what the device waits for before its first round."""
         if self._differences:
-            return f"{_devices(self._differences)}, which cannot take part with these settings and model"
+            named = name_devices(sorted(self._differences))
+            return f"{named}, which cannot take part with these settings and model"
         if not self.experiment.has_late_devices and self._unlinked:
-            return f"a connection to {_devices(self._unlinked)}"
+            return f"a connection to {name_devices(sorted(self._unlinked))}"
         if not self._num_lacking:
             return "the model of a neighbour that has done more rounds"
         others = self._reachable - self._ready.keys()
         some = f"{self._num_lacking} of " if self._num_lacking < len(others) else ""
-        return f"{some}{_devices(others)} to be ready" if others else "a neighbour"
-
-
-def _devices(devices: Collection[int]) -> str:
-    *first, last = [*map(str, sorted(devices)[:8]), *([f"{len(devices) - 8} more"] * (len(devices) > 8))]
-    return f"devices {', '.join(first)} and {last}" if first else f"device {last}"
+        return f"{some}{name_devices(sorted(others))} to be ready" if others else "a neighbour"

@@ -19,6 +19,7 @@ from torch.distributed import Store  # type: ignore[attr-defined]
 from node.control.control import Terminated
 from protocol.errors import BadInput, RunError
 from protocol.host.running_clock import RunningClock
+from protocol.wording import name_devices
 
 ATTEMPT = "hearsay/attempt"
 """Name of the random number by which rank 0 sets this call of `join` apart from earlier ones."""
@@ -26,7 +27,6 @@ UNSIGNED = b"unsigned"
 FIRST_POLL_WALL_S, MAX_POLL_WALL_S = 0.002, 0.2
 FIRST_NOTE_WALL_S = 5.0
 """Time after which a rank says what it waits for; it repeats that ever less often."""
-MAX_NAMED = 8
 
 
 @dataclass
@@ -125,8 +125,7 @@ class Rendezvous:
         """Poll, since a wait of the store itself cannot be interrupted, and names no rank."""
         clock, pause_s, note_s = RunningClock(monotonic), FIRST_POLL_WALL_S, FIRST_NOTE_WALL_S
         while missing := find_missing():
-            named = ", ".join(map(str, missing[:MAX_NAMED])) + ", ..." * (len(missing) > MAX_NAMED)
-            awaited = f"rank{'s' * (len(missing) > 1)} {named} {what}"
+            awaited = f"{name_devices(missing, 'rank')} {what}"
             waited_s = clock()
             if waited_s > note_s and (self.rank == 0 or 0 in missing):
                 note_s *= 4

@@ -34,11 +34,10 @@ from protocol.stored.earlier_run import ModelFiles, start_files
 from protocol.stored.personalised import personalised_tensors, withheld_tensors
 from protocol.stored.reading import stored_experiment
 from protocol.stored.tensor_file import TensorFile
+from protocol.wording import first_few
 
 Which: TypeAlias = int | Mapping[int, int]
 """A device, or the weight of each device in a mean."""
-MAX_NAMED = 4
-"""Number of tensors that a message names."""
 
 
 def find_custom_components(experiment: Experiment) -> None:
@@ -73,6 +72,10 @@ def build_model(
     return model
 
 
+def _some(names: Collection[str]) -> str:
+    return first_few(sorted(names), 4)
+
+
 def _start_from_(
     model: FlatModel, file: TensorFile, experiment: Experiment, device: int, tell: Callable[[str], object]
 ) -> None:
@@ -103,11 +106,6 @@ def _start_from_(
         )
     load_model_(model, file.path, without=untrained)
     model.personalised_earlier = own - averaged
-
-
-def _some(names: Collection[str]) -> str:
-    first = ", ".join(sorted(names)[:MAX_NAMED])
-    return f"{first} and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else first
 
 
 def with_global_model_(module: nn.Module, files: ModelFiles) -> nn.Module:

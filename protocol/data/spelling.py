@@ -5,6 +5,8 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from unicodedata import normalize
 
+from protocol.wording import first_few
+
 POINT_OR_THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 """A number whose point may be a decimal point, or separate thousands."""
 _WHOLE = re.compile(r"([+-]?\d{1,18})(\.0*)?")
@@ -63,10 +65,8 @@ def shown(text: str, at_most: int = 60) -> str:
 
 
 def listed(names: Iterable[str], at_most: int = 30) -> str:
-    """Return the first names for a message of one line."""
-    names = list(names)
-    more = f" and {len(names) - at_most:,} more" if len(names) > at_most else ""
-    return ", ".join(shown(name, 80) for name in names[:at_most]) + more
+    """Quote the first of some names from a user's data, for a message of one line."""
+    return first_few((shown(name, 80) for name in names), at_most)
 
 
 def as_setting(names: Iterable[str]) -> str:

@@ -6,9 +6,7 @@ from typing import Any
 from protocol.components.loader import short
 from protocol.experiment.sections.graph import Graph
 from protocol.host.notes import note
-
-MAX_NAMES = 4
-"""Attributes that a note lists."""
+from protocol.wording import first_few
 
 
 def note_unused(graph: Graph, found: object, edges: Sequence[tuple[int, int]], num_devices: int) -> None:
@@ -68,5 +66,4 @@ def _edge_attributes(network: Any) -> set[object]:  # noqa: ANN401
 
 
 def _listed(names: Iterable[object]) -> str:
-    shown = sorted(str(name)[:40] for name in names)
-    return ", ".join(shown[:MAX_NAMES] + ["..."] * (len(shown) > MAX_NAMES))
+    return first_few(sorted(str(name)[:40] for name in names), 4)

@@ -5,9 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from protocol.wire.traffic import Route
+from protocol.wording import first_few
 
-MAX_NAMED = 8
-"""Links of one kind that a line names."""
 _BEST_FIRST = ("direct", "reversed", "relayed", "impossible")
 
 
@@ -26,14 +25,14 @@ class RouteReport:
             return []
         links = self._links_by_route()
         kinds = [
-            f"{len(links[route])} {route}" + ("" if route == "direct" else f" ({_named(links[route])})")
+            f"{len(links[route])} {route}" + ("" if route == "direct" else f" ({first_few(links[route])})")
             for route in _BEST_FIRST
             if links[route]
         ]
         lines = [f"links between hosts: {', '.join(kinds)}"] if kinds else []
         return lines + ([f"warning: {self._remedy()}"] if links["impossible"] else [])
 
-    def _links_by_route(self) -> dict[str, list[tuple[int, int]]]:
+    def _links_by_route(self) -> dict[str, list[str]]:
         """Class each link by the worse of its two directions."""
         ranks: dict[tuple[int, int], int] = defaultdict(int)
         for device, routes in self._routes.items():
@@ -41,7 +40,7 @@ class RouteReport:
                 link = min(device, other), max(device, other)
                 ranks[link] = max(ranks[link], _BEST_FIRST.index(route or "impossible"))
         return {
-            route: sorted(link for link in ranks if ranks[link] == rank)
+            route: [f"{a}-{b}" for a, b in sorted(ranks) if ranks[a, b] == rank]
             for rank, route in enumerate(_BEST_FIRST)
         }
 
@@ -57,7 +56,3 @@ class RouteReport:
             f"relay at {where}; check that the relay is running and its port is open (--relay-port). The "
             "devices keep trying"
         )
-
-
-def _named(links: list[tuple[int, int]]) -> str:
-    return ", ".join([f"{a}-{b}" for a, b in links[:MAX_NAMED]] + ["..."] * (len(links) > MAX_NAMED))

@@ -9,10 +9,10 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.runtime import Runtime
 from protocol.host.loss import Loss
 from protocol.wire.messages.base import Working
+from protocol.wording import name_devices
 
 FIRST_NOTE_WALL_S = 15.0
 """Time after which the terminal names the scripts that have not joined; it does so ever less often."""
-MAX_NAMED = 8
 SCRIPT_JOIN_WALL_S = 3600.0
 """Replaces the default of `runtime.join_wall_s`: a script may download data before it joins."""
 
@@ -69,9 +69,7 @@ class LateScripts:
     @property
     def _missing(self) -> str:
         ready = {member.device for member in self.members if member.ready is not None}
-        missing = [str(device) for device in range(self.experiment.devices) if device not in ready]
-        named = ", ".join(missing[:MAX_NAMED]) + ", ..." * (len(missing) > MAX_NAMED)
-        return f"device{'s' * (len(missing) > 1)} {named}"
+        return name_devices([device for device in range(self.experiment.devices) if device not in ready])
 
 
 @dataclass

@@ -1,6 +1,6 @@
 """Whether the graph gives a robust rule enough honest neighbours."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from coordinator.network.graphs import DeviceGraph, first_draw, is_random
 from protocol.errors import BadInput
@@ -9,9 +9,8 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import clusters_of, nums_chosen
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
 from protocol.redraws import are_rare
+from protocol.wording import name_devices
 
-MAX_NAMED = 4
-"""Devices that a message names."""
 DENSER = "use a denser graph, such as graph.kind = expander or complete, or more devices"
 
 
@@ -57,20 +56,21 @@ def tolerance_warnings(experiment: Experiment, graph: DeviceGraph) -> Iterator[s
         if tolerated and min(nums_chosen(experiment)) == _updates_needed(experiment):
             yield f"{setting}: has no update to spare, so one lost packet stops its step; sample more"
     if alone := [device for device, neighbours in honest.items() if len(neighbours) < needed]:
-        yield f"{setting}: needs {needed} neighbours, so there is no mixing on {_named(alone)}; {DENSER}"
+        named = name_devices(alone)
+        yield f"{setting}: needs {needed} neighbours, so there is no mixing on {named}; {DENSER}"
     if tolerated and (
         tight := [device for device, neighbours in honest.items() if len(neighbours) == needed]
     ):
         yield (
-            f"{setting}: has no spare neighbour on {_named(tight)}, so one lost packet stops its mixing, "
-            f"and the models may not reach consensus; {DENSER}"
+            f"{setting}: has no spare neighbour on {name_devices(tight)}, so one lost packet stops its "
+            f"mixing, and the models may not reach consensus; {DENSER}"
         )
     attacking = attackers(experiment).keys()
     exposed = {device: len(neighbours & attacking) for device, neighbours in honest.items()}
     if outvoted := [device for device, number in exposed.items() if number > tolerated]:
         yield (
-            f"{setting}: does not protect {_named(outvoted)}, with up to {max(exposed.values())} attackers "
-            f"as neighbours; raise aggregation.tolerated"
+            f"{setting}: does not protect {name_devices(outvoted)}, with up to {max(exposed.values())} "
+            "attackers as neighbours; raise aggregation.tolerated"
         )
 
 
@@ -106,8 +106,3 @@ def _updates_needed(experiment: Experiment) -> int:
 def _setting(experiment: Experiment) -> str:
     aggregation = experiment.aggregation
     return f"aggregation.rule = {aggregation.rule} with tolerated = {aggregation.tolerated}"
-
-
-def _named(devices: Sequence[int]) -> str:
-    more = f" and {len(devices) - MAX_NAMED} more" if len(devices) > MAX_NAMED else ""
-    return f"device{'s' * (len(devices) > 1)} {', '.join(map(str, devices[:MAX_NAMED]))}{more}"

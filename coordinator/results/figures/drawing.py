@@ -112,11 +112,6 @@ def percent(share: float) -> str:
     return f"{100 * share:.3g} %"
 
 
-def count(number: int, noun: str) -> str:
-    """Format a number with its noun, in the plural if needed."""
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
-
-
 def stack_per_device(axes: Axes, layers: Mapping[str, Floats], colours: Mapping[str, str]) -> None:
     """Draw a stacked bar for each device, with a legend beside the panel; layers of shape (num_devices,).
 

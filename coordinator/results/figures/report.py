@@ -29,7 +29,6 @@ from coordinator.results.figures.drawing import (
     SLOT_WAIT,
     WAITING,
     Dash,
-    count,
     default_style,
     dress,
     grid_shape,
@@ -54,6 +53,7 @@ from coordinator.results.history.history import History
 from coordinator.results.history.thinning import DeviceCurve
 from protocol.arrays import Floats
 from protocol.wire.messages.from_device import Stages
+from protocol.wording import count
 
 STAGE_LABELS = {"air": "channel", "pace": "pacing"}
 STAGE_COLOURS = {

@@ -5,12 +5,13 @@ from importlib.metadata import version
 
 from coordinator.results.folder.run_folder import git_revision
 from protocol.host import system
+from protocol.wording import count
 
 
 def describe_machine() -> str:
     """Return processor, number of cores and operating system."""
     num_cores = system.num_cores()
-    cores = f"{num_cores} core{'' if num_cores == 1 else 's'}"
+    cores = count(num_cores, "core")
     return f"{system.processor_name()}, {cores}; {platform.system()} {platform.release()}"
 
 

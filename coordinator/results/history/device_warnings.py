@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 
 from protocol.wire.messages.from_device import IDENTICAL_STEPS
+from protocol.wording import name_devices
 
 MAX_LINES = 100
-MAX_NAMED = 8
 
 
 class DeviceWarnings:
@@ -36,9 +36,3 @@ class DeviceWarnings:
     def lines(self) -> list[str]:
         """Return each warning with its devices, in the order of their first arrival."""
         return [f"{name_devices(sorted(devices))}: {line}" for line, devices in self._devices.items()]
-
-
-def name_devices(devices: list[int]) -> str:
-    """Return "device 1" or "devices 1, 2"; a long list is shortened."""
-    more = f" and {len(devices) - MAX_NAMED} more" * (len(devices) > MAX_NAMED)
-    return f"device{'s' * (len(devices) > 1)} {', '.join(map(str, devices[:MAX_NAMED]))}{more}"

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 import networkx as nx
 
 from coordinator.results.sites.reader import Process
-from coordinator.results.summary.outages import some
 from protocol.experiment.experiment import Experiment
+from protocol.wording import first_few
 
 MIN_SAMPLED_ROUNDS = 5
 """Rounds after which links that change are judged; four devices keep their random pairs in 1 of 81 runs."""
@@ -32,7 +32,7 @@ def separate_groups_warnings(sites: Mapping[int, Sequence[Process]], experiment:
     are_neighbours = any(group_of[a] != group_of[b] for a, b in planned if logged.issuperset((a, b)))
     if not are_neighbours or not _may_have_run_separately(groups, processes, experiment):
         return []
-    names = some([f"[{some([str(device) for device in sorted(group)])}]" for group in groups])
+    names = first_few(f"[{first_few(sorted(group))}]" for group in groups)
     return [
         f"the logs show {len(groups)} groups of devices that never met ({names}), so each group has trained "
         "its own model; repeat the run with all sites online together, and with runtime.start_devices above "

@@ -15,7 +15,6 @@ from coordinator.results.folder.resume_point import find_planned_kill
 from coordinator.results.folder.round_log import RoundLog
 from coordinator.results.folder.run_folder import RunFolder
 from coordinator.results.folder.start_event import as_weights, with_notes
-from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.log.events import (
     DataChanged,
     Died,
@@ -35,6 +34,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.host.loss import Loss, left_after
 from protocol.wire.messages.base import pack
 from protocol.wire.messages.from_device import Done, Failed, Report
+from protocol.wording import name_devices
 
 KILLED = Loss("its process was killed", "killed")
 NO_END = Loss("its log has no end: it was killed, or its folder was copied before the end")

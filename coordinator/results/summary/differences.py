@@ -8,13 +8,12 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat, nested, value_of, without_inactive
 from protocol.experiment.files.resolve import parse
+from protocol.wording import first_few
 
 BY_DEFINITION = ("attack.strength", "device.cycles_per_sample", "graph.rows")
 """Choices that only restate the kind of attack, the size of the model or the number of devices. One value for
 all runs would make their comparison worse, so tables show them without a warning."""
 NO_REMEDY = "no value fits all of them, so the results differ for this reason, too"
-MAX_VALUES = 4
-"""Values that a warning lists."""
 
 
 @dataclass(frozen=True)
@@ -141,7 +140,7 @@ def _listed(runs: Sequence[Compared], values: Mapping[int, Value]) -> str:
         f"{shown(value)} ({first}{f' and {len(others)} more' if others else ''})"
         for value, (first, *others) in titles.items()
     ]
-    return ", ".join(parts[:MAX_VALUES] + ["..."] * (len(parts) > MAX_VALUES))
+    return first_few(parts, 4)
 
 
 def _remedy(

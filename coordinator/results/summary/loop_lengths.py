@@ -3,10 +3,10 @@
 from collections import Counter
 from math import isfinite
 
-from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.history.history import History
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners, num_chosen
+from protocol.wording import name_devices
 
 UNLIKELY = 1e-3
 """The probability below which chance does not explain a series of rounds without steps."""

@@ -3,7 +3,7 @@
 Rounds in messages count from 1.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from math import isfinite
 
 from coordinator.results.history.history import History
@@ -12,9 +12,8 @@ from coordinator.results.log.real_totals import LoggedOutage, RealLinkTotals
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.outages import is_planned, long_outage_rounds
 from protocol.host.loss import Cause
+from protocol.wording import first_few
 
-MAX_NAMED = 4
-"""Devices or links that a message names."""
 CONNECTION_LOST: tuple[Cause, ...] = ("silent", "disconnected", "restarted")
 """Causes of deaths that a coordinator sees only by a device's connection."""
 REMEDY = "check the connections of these hosts, and the relay"
@@ -45,7 +44,7 @@ def ended_exchange(run: History, experiment: Experiment) -> str:
         return ""
     return (
         f"the network ended all exchange after round {first_round} of {run.num_rounds}, so devices "
-        f"{some([str(device) for device in sorted(culprits)])} trained alone or were lost: {REMEDY}"
+        f"{first_few(sorted(culprits))} trained alone or were lost: {REMEDY}"
     )
 
 
@@ -67,14 +66,14 @@ def network_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
             fault.hits(sender, receiver) or fault.hits(receiver, sender) for fault in experiment.fault
         )
     ]
-    warnings = [f"cut off from all neighbours: {some(devices)}; {REMEDY}"] if devices else []
+    warnings = [f"cut off from all neighbours: {first_few(devices, 5)}; {REMEDY}"] if devices else []
     if links and has_deadline:
         warnings.append(
-            f"runtime.round_deadline_wall_s = {deadline_s:g} dropped late frames: {some(links)}; to mix "
-            "them, raise it or use a smaller codec"
+            f"runtime.round_deadline_wall_s = {deadline_s:g} dropped late frames: {first_few(links, 5)}; "
+            "to mix them, raise it or use a smaller codec"
         )
     elif links:
-        warnings.append(f"frames did not arrive in time: {some(links)}; {REMEDY}")
+        warnings.append(f"frames did not arrive in time: {first_few(links, 5)}; {REMEDY}")
     return tuple(warnings)
 
 
@@ -170,10 +169,3 @@ def _real_link(run: History, device: int, neighbour: int) -> RealLinkTotals | No
 
 def _long_rounds(run: History) -> int:
     return long_outage_rounds(run.num_rounds)
-
-
-def some(names: Sequence[str]) -> str:
-    """Return a list of the first names, and the number of the others."""
-    if len(names) <= MAX_NAMED + 1:  # "1 more" would be no shorter than the last name
-        return ", ".join(names)
-    return f"{', '.join(names[:MAX_NAMED])} and {len(names) - MAX_NAMED} more"

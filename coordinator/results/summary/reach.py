@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from coordinator.results.history.history import History
 from coordinator.results.models import Strict
 from coordinator.results.summary.dead_links import explain_losses
-from coordinator.results.summary.outages import REMEDY, some
+from coordinator.results.summary.outages import REMEDY
 from coordinator.results.summary.separation import MEETINGS, MIN_FAILURES, Cause, Link, Separation
 from coordinator.results.summary.unused_updates import unused_updates_of_run
 from protocol.components.loader import short
@@ -14,6 +14,7 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
 from protocol.policy.reserves import worst_cases
+from protocol.wording import first_few, name_devices
 
 _CAUSES: dict[Cause, str] = {
     "network": "the real network delivered no frames on {links}; " + REMEDY,
@@ -76,13 +77,15 @@ def reach_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     explained += ["ended"] * bool(experiment.aggregation.num_servers)
     cuts = {link: cause for link, cause in separation.cuts.items() if cause not in explained}
     idle = {} if is_early else _idle_devices(run, experiment, separation, cuts)
-    lines = [f"{_named(devices)} never contributed to another model: {why}" for why, devices in idle.items()]
+    lines = [
+        f"{name_devices(devices)} never contributed to another model: {why}" for why, devices in idle.items()
+    ]
     if groups := separation.groups(cuts, without=[device for one in idle.values() for device in one]):
         lines.append(_describe(run, experiment, separation, groups, cuts))
     elif len(alone := run.stayed) == 1 and not idle and (own := [one for one in cuts if one[0] in alone]):
         since = f"round {run.devices[alone[0]].last_mixed_round + 1} of {run.num_rounds}"
         lines.append(
-            f"{_named(alone)} trained alone after {since}: {_explain(run, experiment, separation, own)}"
+            f"{name_devices(alone)} trained alone after {since}: {_explain(run, experiment, separation, own)}"
         )
     return (*of_settings, *lines, *_without_effect(run, experiment, separation))
 
@@ -185,7 +188,7 @@ def _describe(
         (separation.links[one].last_mixed_round for one in cuts if one in separation.links), default=-1
     )
     since = f" after round {last + 1} of {run.num_rounds}" * (last >= 0)
-    named = some([f"[{some([*map(str, group)])}]" for group in groups])
+    named = first_few(f"[{first_few(group)}]" for group in groups)
     why = _explain(run, experiment, separation, cuts)
     return f"the devices split into {len(groups)} groups that did not learn together{since} ({named}): {why}"
 
@@ -206,7 +209,7 @@ def _explain(run: History, experiment: Experiment, separation: Separation, cuts:
         for a, b in sorted(links)
         if a < b or (b, a) not in links
     ]
-    named = f"link{'s' * (len(names) > 1)} {some(names)}"
+    named = name_devices(names, "link")
     stronger = explain_losses(run, experiment, links) if cause == "radio" else ""
     return _CAUSES[cause].format(links=named, stronger=stronger, remedy=_remedy_for_unused(experiment))
 
@@ -269,8 +272,4 @@ def _without_effect(run: History, experiment: Experiment, separation: Separation
         )
     else:
         why = "the models were equal, so check that the devices train, and on different data"
-    yield f"mixing never changed the model of {_named(unchanged)}, although values arrived: {why}"
-
-
-def _named(devices: Sequence[int]) -> str:
-    return f"device{'s' * (len(devices) > 1)} {some([*map(str, devices)])}"
+    yield f"mixing never changed the model of {name_devices(unchanged)}, although values arrived: {why}"

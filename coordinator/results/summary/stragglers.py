@@ -10,7 +10,6 @@ from statistics import fmean, median
 
 from pydantic import ValidationError
 
-from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals
 from coordinator.results.summary.waiting import DeviceTime, Waiting
@@ -18,6 +17,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
 from protocol.wire.messages.from_device import Stages
+from protocol.wording import duration, name_devices
 
 MIN_SHARE = 0.3
 """Share of their time that sites must lose by one cause for the summary to name it."""
@@ -175,8 +175,8 @@ def _explain_steps(gap: _Gap, value: float | None, experiment: Experiment) -> st
     if experiment.has_script:
         remedy += "; these times include any evaluation in a script, which no limit shortens"
     return (
-        f"{gap}, whose local steps take {_duration(gap.slow_wall_s)} per round instead of "
-        f"{_duration(gap.fast_wall_s)}; {remedy}"
+        f"{gap}, whose local steps take {duration(gap.slow_wall_s)} per round instead of "
+        f"{duration(gap.fast_wall_s)}; {remedy}"
     )
 
 
@@ -185,7 +185,7 @@ def _explain_other_work(gap: _Gap, experiment: Experiment) -> str:
     if experiment.has_script:
         remedy = "evaluate and save less often, or at all sites in the same rounds"
     return (
-        f"{gap}, whose usual local steps do not explain this: {_duration(gap.slow_wall_s - gap.fast_wall_s)} "
+        f"{gap}, whose usual local steps do not explain this: {duration(gap.slow_wall_s - gap.fast_wall_s)} "
         f"more per round went into other work, such as evaluations, checkpoints or a slow start; {remedy}"
     )
 
@@ -201,7 +201,3 @@ def _explain_links(run: History, times: Mapping[int, DeviceTime]) -> list[str]:
         f"all devices waited for the links, which took {share:.0%} of a round; raise training.local_steps, "
         "or send fewer bytes (hearsay docs compression)"
     ]
-
-
-def _duration(seconds: float) -> str:
-    return f"{seconds:.3g} s" if seconds < 100 else f"{seconds:,.0f} s"

@@ -8,9 +8,7 @@ from coordinator.results.log.totals import DeviceTotals, LinkTotals
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
 from protocol.experiment.participation import SERVER, num_chosen
-
-MAX_NAMED = 5
-"""Clients that a warning names."""
+from protocol.wording import name_devices
 
 
 def num_used_updates(devices: Sequence[DeviceTotals], experiment: Experiment) -> dict[int, int]:
@@ -77,7 +75,6 @@ def _late_clients(experiment: Experiment, always_late: Sequence[int]) -> Iterato
         return
     aggregation, num_clients = experiment.aggregation, experiment.devices - 1
     key = "staleness_rounds" if aggregation.staleness_rounds else "round_deadline_air_s"
-    named = ", ".join(map(str, always_late[:MAX_NAMED])) + ", ..." * (len(always_late) > MAX_NAMED)
     effect = "nothing is federated" if len(always_late) == num_clients else "the model ignores their data"
     can_fit = key == "round_deadline_air_s" and experiment.radio.grid == "continuous"
     can_fit &= not experiment.has_decisions  # which has no slots
@@ -88,5 +85,5 @@ def _late_clients(experiment: Experiment, always_late: Sequence[int]) -> Iterato
         fit = ""
     yield (
         f"{setting}: {len(always_late)} of {num_clients} clients are "
-        f"always late (device{'s' * (len(always_late) > 1)} {named}), so {effect}; raise it{fit}"
+        f"always late ({name_devices(always_late)}), so {effect}; raise it{fit}"
     )

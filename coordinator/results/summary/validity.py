@@ -9,7 +9,6 @@ from contextlib import suppress
 from math import inf, isfinite
 from pathlib import Path
 
-from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.history.energy_totals import by_device
 from coordinator.results.history.history import History
 from coordinator.results.summary.analog_costs import analog_cost_warnings
@@ -33,9 +32,8 @@ from protocol.experiment.sections.learning import EQUAL_REWARDS
 from protocol.host.storage.run_files import privacy_file
 from protocol.radio.hardware import hardware
 from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
+from protocol.wording import first_few, name_devices
 
-MAX_NAMED = 2
-"""Silent links that a message names; each direction counts by itself."""
 MIN_MEETINGS = 3
 """Silent rounds of a changing link that show a fault of its own: one pause of a device can silence fewer."""
 
@@ -237,10 +235,9 @@ def _silent_links(run: History, experiment: Experiment) -> str:
     if not silent:
         return ""
     addresses = run.started.addresses or ("address unknown",) * run.num_devices
-    ways = [f"from device {a} to {b} ({addresses[b]})" for a, b in silent[:MAX_NAMED]]
-    more = [f"{len(silent) - MAX_NAMED} more"] if len(silent) > MAX_NAMED else []
+    ways = [f"from device {a} to {b} ({addresses[b]})" for a, b in silent]
     return (
-        f"no frame arrived in any round {', '.join(ways + more)}: check routes and firewalls to these "
+        f"no frame arrived in any round {first_few(ways, 2)}: check routes and firewalls to these "
         f"addresses and to the relay (see --advertise and --port of the devices, and --relay-port)"
     )
 

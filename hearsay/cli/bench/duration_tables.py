@@ -14,6 +14,7 @@ from hearsay.cli.bench.cases import Case
 from hearsay.cli.bench.prediction import OVERLAP
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Prediction, middle
 from hearsay.cli.bench.table import milliseconds
+from protocol.wording import duration
 
 
 def period_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], str]) -> Table:
@@ -32,7 +33,8 @@ def period_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], st
         if is_paced:
             cells.append(f"{channel_share(case):.0%}")
         if record.planned_rounds:
-            cells.append(duration(middle(case, lambda m: m.projected_wall_s)))
+            projected_s = middle(case, lambda m: m.projected_wall_s)
+            cells.append("-" if isnan(projected_s) else duration(projected_s))
         table.add_row(*map(Text, cells))
     return table
 
@@ -75,16 +77,6 @@ def plain_table(keys: Iterable[str], headers: Sequence[str]) -> Table:
     for header in headers:
         table.add_column(header, justify="right", no_wrap=True)
     return table
-
-
-def duration(wall_s: float) -> str:
-    """Format a projected time in the unit that suits it; NaN is a dash."""
-    if isnan(wall_s):
-        return "-"
-    for unit, unit_s in (("days", 86_400), ("h", 3600), ("min", 60)):
-        if wall_s >= 2 * unit_s:
-            return f"{wall_s / unit_s:,.1f} {unit}"
-    return f"{wall_s:.0f} s"
 
 
 def _total_header(record: BenchRecord) -> list[str]:

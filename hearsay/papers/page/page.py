@@ -23,8 +23,9 @@ from hearsay.papers.page.blocks import (
 )
 from hearsay.papers.paper import Paper
 from hearsay.papers.reproduce import Reproduced, Section
-from hearsay.papers.verdicts import ERROR, count
+from hearsay.papers.verdicts import ERROR
 from hearsay.settings import overrides
+from protocol.wording import count
 
 HTML, MARKDOWN = "index.html", "page.md"
 QUICK = (

@@ -7,9 +7,7 @@ from coordinator.results.history.history import History
 from hearsay.sweeps.analysis.study_runs import StudyRun
 from hearsay.sweeps.points.grid import describe
 from hearsay.sweeps.tuning import tuning_caption
-
-MAX_NAMED = 10
-"""Runs that a caption names for each kind of fault."""
+from protocol.wording import first_few
 
 
 def faults_of(run: StudyRun, log: History | None) -> list[str]:
@@ -36,11 +34,7 @@ def fault_notes(runs: Sequence[tuple[StudyRun, Sequence[str]]]) -> list[str]:
         words = [] if has_one_source and run.point else [run.source.name]
         for fault in faults:
             titles[fault].append(f"[{' '.join([*words, describe(run.axes)]).strip()}]")
-    notes = []
-    for fault, named in titles.items():
-        more = f" and {len(named) - MAX_NAMED} more" if len(named) > MAX_NAMED else ""
-        notes.append(f"{fault}: {', '.join(named[:MAX_NAMED])}{more}")
-    return notes
+    return [f"{fault}: {first_few(named, 10)}" for fault, named in titles.items()]
 
 
 def sweep_notes(runs: Iterable[StudyRun]) -> list[str]:

@@ -26,11 +26,10 @@ from protocol.host.storage.run_files import find_checkpoints
 from protocol.stored.reading import run_format, stored_experiment
 from protocol.wire.class_counts import MAX_CLASSES_EACH_ROUND
 from protocol.wire.messages.from_device import Report
+from protocol.wording import first_few
 
 FIRST_FORMAT = 8
 """The oldest format of run folders that a sweep continues; older releases may compute other parameters."""
-MAX_LISTED = 3
-"""The most points that a message about restarted points lists by name."""
 _RESULTS = ("*.safetensors", "*-verdict.json", "report.*")
 
 
@@ -76,8 +75,8 @@ def plan_lines(reasons: Sequence[tuple[Point, str]]) -> Iterator[str]:
         points = [point for point, its_reason in reasons if its_reason == reason]
         where = points[0].folder.parent
         if reason:
-            titles = [point.title for point in points[:MAX_LISTED]] + ["..."] * (len(points) > MAX_LISTED)
-            yield f"{where}: points that start again: {len(points)} ({'; '.join(titles)}), since {reason}"
+            titles = first_few((point.title for point in points), 3, "; ")
+            yield f"{where}: points that start again: {len(points)} ({titles}), since {reason}"
         else:
             yield f"{where}: points that continue from their checkpoints: {len(points)}"
 

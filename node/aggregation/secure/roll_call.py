@@ -24,6 +24,7 @@ from protocol.host.running_clock import RunningClock
 from protocol.host.status import own_status
 from protocol.wire.notice import Notice, Position, Status
 from protocol.wire.secure_sum import ENTRY, Secrecy
+from protocol.wording import name_devices
 
 
 @dataclass(frozen=True)
@@ -135,7 +136,7 @@ class RollCall:
     def _note_wait(self, roll: Roll, waited_s: float) -> None:
         """Say for whom this device waits; raises RunError once the time is up."""
         limit_s = self.experiment.runtime.outage_wall_s
-        missing = name_missing(roll)
+        missing = name_devices(roll.missing)
         if waited_s >= limit_s:
             raise RunError(
                 f"aggregation.secure: a sum needs {roll.num_required} devices, and has lacked {missing} for "
@@ -175,12 +176,6 @@ class RollCall:
                 return is_this_call
             if clock() >= self.experiment.runtime.heartbeat_wall_s:
                 return True
-
-
-def name_missing(roll: Roll) -> str:
-    """Return the missing devices for a message."""
-    missing = roll.missing
-    return f"device{'s' * (len(missing) > 1)} {', '.join(map(str, missing))}"
 
 
 def _join_entries(first: Notice, second: Notice) -> Notice:

@@ -21,13 +21,14 @@ from node.aggregation.secure.masks import (
     mean_of,
     split_number,
 )
-from node.aggregation.secure.roll_call import Roll, RollCall, name_missing
+from node.aggregation.secure.roll_call import Roll, RollCall
 from node.host.processor import bring
 from protocol.arrays import Bytes
 from protocol.errors import RunError
 from protocol.host.notes import warn
 from protocol.wire.notice import Notice, Position, Status
 from protocol.wire.secure_sum import HEAD_WORDS, WORD_BYTES, Secrecy, bucket_values
+from protocol.wording import name_devices
 
 _PRIVATE = (Secrecy.NEW, Secrecy.REPEATED)
 _LOST = "a device was lost during a secure sum, or this one had fallen behind"
@@ -61,7 +62,7 @@ class SecureSums(Collective):
         if not roll.has_quorum:
             raise RunError(
                 f"aggregation.secure: a sum needs {roll.num_required} devices, and the run has ended at "
-                f"{name_missing(roll)}; start it again with all devices"
+                f"{name_devices(roll.missing)}; start it again with all devices"
             )
         self._note_meeting(roll)
         trained = roll.members_with(*_PRIVATE)

@@ -12,6 +12,7 @@ from torch import nn
 from node.script.local_shards import is_sharded
 from node.script.model import ScriptModel
 from protocol.arrays import Bools, Float32s
+from protocol.wording import first_few
 
 Row: TypeAlias = tuple[float, ...] | Float32s | torch.Tensor
 SAMPLE_SIZE = 64
@@ -119,4 +120,4 @@ def name_tensors(names: Sequence[str]) -> str:
     """Return names for a warning; those that differ only in numbers are merged if there are many."""
     if len(names) > MAX_NAMED:
         names = list({".".join("*" if p.isdigit() else p for p in n.split(".")): None for n in names})
-    return ", ".join(names[:MAX_NAMED]) + f" and {len(names) - MAX_NAMED} more" * (len(names) > MAX_NAMED)
+    return first_few(names, MAX_NAMED)

@@ -76,13 +76,10 @@ def unmet_traits(error: ValidationError) -> set[object]:
 
 def listed(errors: Sequence[str]) -> str:
     """Return a single error as it is, and of several their number and the first ones, each on a line."""
-    return errors[0] if len(errors) == 1 else f"{len(errors):,} errors\n  " + first_few(errors, "\n  ")
-
-
-def first_few(texts: Sequence[str], separator: str = ", ") -> str:
-    """Join the first texts, and count the others."""
-    num_omitted = len(texts) - _MAX_LISTED
-    return separator.join([*texts[:_MAX_LISTED], *([f"and {num_omitted:,} more"] if num_omitted > 0 else [])])
+    if len(errors) == 1:
+        return errors[0]
+    more = [f"and {len(errors) - _MAX_LISTED:,} more"] if len(errors) > _MAX_LISTED else []
+    return "\n  ".join([f"{len(errors):,} errors", *errors[:_MAX_LISTED], *more])
 
 
 def _lines(fault: ErrorDetails, *, suggests: bool) -> list[str]:

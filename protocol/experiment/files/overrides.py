@@ -15,7 +15,7 @@ from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files import recipe
 from protocol.experiment.files.custom_options import Table, Value, drop_options, gather_options, named_parts
-from protocol.experiment.files.explain import first_few, listed
+from protocol.experiment.files.explain import listed
 from protocol.experiment.files.former import (
     FORMER_DEFAULTS,
     add_former_defaults_,
@@ -36,6 +36,7 @@ from protocol.experiment.files.resolve import names_key, resolve, resolve_lenien
 from protocol.experiment.files.toml_text import dotted_items, parse_value
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.host.notes import note
+from protocol.wording import first_few
 
 FILE_KEYS = (
     "folder",
