@@ -1,6 +1,7 @@
 """Reproduction pages: comparisons, verdicts on fake results, contents of the page, and its folder."""
 
 import re
+from html import escape
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,6 @@ from hearsay.papers.comparisons.p2.contraction import measured_contraction
 from hearsay.papers.comparisons.p2.loss_threshold import loss_threshold
 from hearsay.papers.comparisons.p2.paper import REGRESSION
 from hearsay.papers.comparisons.p2.success import accuracy_over_success
-from hearsay.papers.page.blocks import Bullets, Details, Heading, Paragraph, Picture, to_html, to_markdown
 from hearsay.papers.page.folder import Mark, page_folder
 from hearsay.papers.page.page import Call, write_page
 from hearsay.papers.papers import PAPERS, find_paper
@@ -312,28 +312,8 @@ def test_incomplete_page(tmp_path):
         assert "1 run failed" in text
         assert "1 run not valid" in text
         assert "one,b,seed=2: diverged" in text
-        assert re.search(r"one,a,seed=1: no (<|&lt;)luck", text)
+        assert re.search(r"one,a,seed=1: no (\\<|&lt;)luck", text)
         assert "No run of this comparison was finished." in text
-
-
-def test_html_and_markdown_blocks(tmp_path):
-    figure = tmp_path / "f.png"
-    figure.write_bytes(b"png")
-    blocks = [
-        Heading(1, "T & U"),
-        Paragraph("**bold** `code` <b>"),
-        Bullets(("x", "y")),
-        Picture(figure, "caption"),
-        Details("more", "a < b"),
-        Table(("h",), [("inconclusive",)]),
-    ]
-    html, markdown = to_html(blocks), to_markdown(blocks)
-    assert "<title>T &amp; U</title>" in html
-    assert "<p><strong>bold</strong> <code>code</code> &lt;b&gt;</p>" in html
-    assert "<pre>a &lt; b</pre>" in html
-    assert '<td class="undecided">inconclusive</td>' in html
-    assert "# T & U\n\n**bold** `code` <b>\n\n- x\n- y\n\n![caption](f.png)" in markdown
-    assert "```\na < b\n```\n\n| h |\n| --- |\n| inconclusive |\n" in markdown
 
 
 # The folder of a page
@@ -353,3 +333,17 @@ def test_folder_with_other_files_is_refused(tmp_path):
     with pytest.raises(BadInput, match="no page"):
         page_folder(tmp_path, Mark(paper="p1", quick=True))
     assert [path.name for path in tmp_path.iterdir()] == ["mine"]
+
+
+def test_html_has_the_blocks_of_the_markdown(tmp_path):
+    html, markdown = make_page(tmp_path)
+    assert '<td class="contradicted">contradicted</td>' in html
+    assert "Settings of each arm:\n\n```\na: \nb: --set rounds=3\n```" in markdown
+    assert "<details><summary>Settings of each arm</summary><pre><code>a: \nb: --set rounds=3\n" in html
+    assert html.count("<details>") == html.count("</details>") == 2
+
+
+def test_the_reason_of_a_failure_stays_text(tmp_path):
+    reason = "<b>__init__</b> *a* `b` &lt;\n\n![c](missing.png)"
+    html, _ = make_page(tmp_path, failures={"a, seed 1": reason})
+    assert f"<li>a, seed 1: {escape(' '.join(reason.split()))}</li>" in html
