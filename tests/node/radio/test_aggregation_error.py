@@ -8,7 +8,8 @@ from coordinator.results.history import frames
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals
 from hearsay import testing
-from node.radio import analog_log, hidden_state
+from node.learning.global_state.object_state import state_hash
+from node.radio import analog_log
 from node.radio.analog_log import AnalogLog, Term
 from protocol.errors import BadInput
 from tests.support.builders import make_report
@@ -182,7 +183,7 @@ def test_unusable_logged_values(with_part, name, value, error):
 @pytest.mark.parametrize("dtype", [torch.uint16, torch.bool, torch.bfloat16, torch.complex64])
 def test_tensors_of_any_kind_are_watched(dtype):
     state = [torch.zeros(3, dtype=dtype), torch.zeros(2, device="meta"), torch.eye(2).to_sparse()]
-    before = hidden_state._fingerprint(state, 1)
-    assert hidden_state._fingerprint(state, 1) == before
+    before = state_hash(state)
+    assert state_hash(state) == before
     state[0] = torch.ones(3, dtype=dtype)
-    assert hidden_state._fingerprint(state, 1) != before
+    assert state_hash(state) != before
