@@ -1,16 +1,22 @@
 """Writes and reads files in the run folder for devices that do not see it, such as those on other hosts."""
-# See docs/decisions/0046-the-coordinator-writes-files-of-remote-devices.md
 
+import json
+
+# See docs/decisions/0046-the-coordinator-writes-files-of-remote-devices.md
 import os
 import re
 from collections.abc import Generator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
-from coordinator.control.earlier_models import offer_start, offer_teacher
 from coordinator.control.member import Member
 from coordinator.control.roster import Roster
-from coordinator.control.shared_parts import model_for, shared_parameters
-from protocol.errors import BadInput, FrameError
+from coordinator.results.folder.run_folder import find_run_id, has_run
+from protocol.data.stored import read_schema
+from protocol.errors import BadInput, FrameError, HearsayError
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.stages import last_stage
+from protocol.host.notes import note
 from protocol.host.storage.checksums import is_intact
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import (
@@ -21,8 +27,11 @@ from protocol.host.storage.run_files import (
     parameters_file,
     privacy_file,
 )
+from protocol.stored.earlier_run import start_files
+from protocol.stored.personalised import PERSONALISED, personalised_tensors, withheld_tensors
 from protocol.stored.privacy_spent import read_privacy_spent
-from protocol.stored.tensor_file import Excerpt
+from protocol.stored.reading import stored_experiment
+from protocol.stored.tensor_file import Excerpt, TensorFile
 from protocol.wire.file_transfer import (
     DEVICE_ID_BYTES,
     PIECE_BYTES,
@@ -32,6 +41,8 @@ from protocol.wire.file_transfer import (
     ListedCheckpoints,
     PieceDone,
     ReadPiece,
+    StartFiles,
+    TeacherFiles,
     WritePiece,
     file_request,
 )
@@ -47,6 +58,8 @@ OTHER_BYTES = 16 * 2**20
 MAX_COPIES = 256
 """Vectors as long as the parameters in a checkpoint; L-BFGS, which keeps the most, has 200."""
 MAX_REQUEST_BYTES = 4096
+STATE = "state"
+"""In the metadata of a checkpoint: all that is not a tensor, in the format of node/host/checkpoint.py."""
 
 
 class FileServer:
@@ -196,3 +209,67 @@ def _write_pieces(file: Path, size: int, *, is_checkpoint: bool) -> Generator[bo
             if output.tell() < size:
                 os.fsync(output.fileno())
     yield True
+
+
+def offer_start(experiment: Experiment, device: int) -> tuple[StartFiles, list[Path]]:
+    """Return the offer of `model.start_from`, and its files."""
+    place, files = experiment.model.start_from, {}
+    with suppress(BadInput):  # the device then looks in its earlier site folders
+        files = start_files(place, device, tell=_warn) if place else {}
+    return StartFiles(run_id=_run_id(place), weights=tuple(files.values())), list(files)
+
+
+def offer_teacher(experiment: Experiment, device: int) -> tuple[TeacherFiles, list[Path]]:
+    """Return the offer of `task.teacher`, and the files with its parameters."""
+    place = experiment.task.teacher if experiment.task.kind == "distillation" else ""
+    with suppress(BadInput):
+        if place:
+            file, *_ = files = start_files(place, device, "task.teacher", _warn)
+            stored, schema = stored_experiment(file.parent), read_schema(file.parent)
+            offer = TeacherFiles(
+                run_id=_run_id(place), experiment=stored, encoding=schema, weights=tuple(files.values())
+            )
+            return offer, list(files)
+    return TeacherFiles(run_id=_run_id(place)), []
+
+
+def _warn(line: str) -> None:
+    note(f"warning: {line}")
+
+
+def _run_id(place: str) -> str:
+    with suppress(HearsayError):
+        if place and has_run(earlier := last_stage(Path(place))):
+            return find_run_id(earlier)
+    return ""
+
+
+def model_for(device: int, file: Path) -> Excerpt:
+    """Return a model without the personalised tensors of another device.
+
+    A checkpoint or any other file that is named by mistake yields no content, so the device refuses it.
+    """
+    try:
+        model = TensorFile.read(file)
+    except BadInput:
+        return Excerpt.whole(file) if file.name == parameters_file(device) else Excerpt(file)
+    if model.metadata.get(STATE, "").startswith('{"items"'):
+        return model.excerpt((), {})
+    # The device does not see the folder, on which this list depends for the files of older releases.
+    metadata = {**model.metadata, PERSONALISED: json.dumps(sorted(personalised_tensors(model)))}
+    return model.excerpt(model.tensors.keys() - withheld_tensors(model, device), metadata)
+
+
+def shared_parameters(file: Path) -> Excerpt:
+    """Return a checkpoint reduced to the shared vector x and the hash of the frozen weights.
+
+    The result has no checksum, so the caller verifies that of the file. Raises BadInput.
+    """
+    checkpoint = TensorFile.read(file)
+    try:
+        parts = dict(json.loads(checkpoint.metadata[STATE])["items"])
+        shared = {name: value for name, value in parts["model"]["items"] if name in ("x", "frozen_hash")}
+        state = {"items": [["model", {"items": list(shared.items())}]]}
+        return checkpoint.excerpt([shared["x"]["tensor"]], {STATE: json.dumps(state)})
+    except (LookupError, TypeError, ValueError) as error:
+        raise BadInput(f"{file.name}: is not a checkpoint with parameters") from error

@@ -8,18 +8,28 @@ from itertools import count
 from pathlib import Path
 from time import monotonic
 
+from pydantic import ValidationError
+
 from coordinator.network.network import Network
 from coordinator.results.folder.run_folder import store_experiment
 from coordinator.results.folder.start_event import start_event
 from coordinator.results.folder.trace_record import keep_trace_record
+from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.log.event_log import WAITING_BYTES
 from coordinator.results.log.events import Scheduled
-from coordinator.results.sites.log_format import PROCESS_FILES, SETUP, Header, has_sample, process_file
-from hearsay.standalone.log_trimming import trim
+from coordinator.results.sites.log_format import (
+    PROCESS_FILES,
+    SETUP,
+    Header,
+    Trimmed,
+    has_sample,
+    process_file,
+)
+from coordinator.results.sites.reader import Entry
 from node.host.site_folder import SiteFolder
 from protocol.errors import RunError
 from protocol.host.notes import warn
-from protocol.host.storage.files import flush
+from protocol.host.storage.files import atomic_file, flush
 from protocol.stored.site import SITE_LOG
 from protocol.wire.messages.base import Message, pack
 from protocol.wire.messages.from_coordinator import (
@@ -194,3 +204,39 @@ def _create_next(place: Path) -> int:
         with suppress(FileExistsError):  # another process of this device was faster
             return os.open(place / process_file(number), flags, 0o666)
     raise AssertionError
+
+
+def trim(file: Path, excess_bytes: int) -> int:
+    """Replace up to so many bytes of reports by their energy; return the bytes freed. Raises OSError.
+
+    The first and the last report stay, since they show which rounds the process took part in.
+    """
+    size_bytes, num_reports, joules = file.stat().st_size, 0, list[float]()
+    pending, pending_j = b"", 0.0
+    with atomic_file(file, flushed=True) as draft, file.open("rb") as lines, draft.open("wb") as kept:
+        rest = b""
+        for line in lines:
+            if not line.endswith(b"\n") or excess_bytes <= 0:
+                rest = line
+                break
+            try:
+                message = Entry.model_validate_json(line).message
+            except ValidationError:  # the header, or a message that is not merged
+                message = None
+            num_reports += isinstance(message, Report)
+            if isinstance(message, Trimmed):
+                joules.append(message.joules)
+            elif isinstance(message, Report) and num_reports > 1:
+                if pending:
+                    joules.append(pending_j)
+                    excess_bytes -= len(pending)
+                pending, pending_j = line, joules_of(message)
+            else:
+                kept.write(line)
+        if joules:
+            kept.write(
+                Entry(wall_s=0, message=Trimmed(joules=sum(joules))).model_dump_json().encode() + b"\n"
+            )
+        kept.writelines((pending, rest))
+        kept.writelines(lines)
+    return size_bytes - file.stat().st_size

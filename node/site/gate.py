@@ -1,6 +1,6 @@
 """Applies a site's policy to the experiment that comes in, and to each control message that goes out."""
-# See docs/decisions/0160-a-site-enforces-its-own-policy.md
 
+# See docs/decisions/0160-a-site-enforces-its-own-policy.md
 from importlib.metadata import version
 from math import inf
 from os.path import realpath
@@ -10,7 +10,6 @@ from typing import TypeVar
 
 from node.host.run_folder import sees_run_folder
 from node.site.record import DisclosureRecord
-from node.site.secure import without_own_losses
 from protocol.data.spelling import listed
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
@@ -37,7 +36,7 @@ from protocol.wire.messages.base import Message
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import DataRead, Done, Failed, HeaderRead, Ready, Report
 from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
-from protocol.wire.messages.validation import SiteVerdict
+from protocol.wire.messages.validation import VALIDATION_LOSS, SiteVerdict
 from protocol.wire.training_metrics import split_metrics
 
 MIN_TEST_ROWS = 5
@@ -255,3 +254,11 @@ def cautions(experiment: Experiment, device: int, policy: SitePolicy | None) -> 
     if policy and experiment.has_script and (policy.files or policy.columns or policy.min_count > 1):
         lines.append("files, columns and min_count of a site policy do not cover what a script reads or logs")
     return lines
+
+
+def without_own_losses(report: Report) -> Report:
+    """Return a report without what describes the site's own update: its losses, and a hash of its result."""
+    metrics, _ = split_metrics(report.metrics)
+    metrics.pop(VALIDATION_LOSS, None)
+    changes = {"loss": None, "metrics": metrics, "steps_hash": "", "finite": not report.diverged}
+    return report.model_copy(update=changes)

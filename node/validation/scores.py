@@ -1,17 +1,19 @@
 """What a verdict reports of the models of a device: their scores, and which of two is clearly better."""
 
+# See docs/decisions/0270-a-verdict-describes-the-model-in-use.md
+
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from math import isfinite, sqrt
 
+import scipy
 import torch
 from torch import nn
 
 from node.learning.inputs import forward
 from node.learning.model.modes import evaluating
-from node.learning.scoring import Scorer, predict_labels, read_labels
+from node.learning.scoring import STANDARD_ERRORS, Scorer, is_clearly_positive, predict_labels, read_labels
 from node.learning.source import SampleSource, Share
-from node.validation.paired_test import is_clearly_better
 from protocol.data.class_weights import balancing_offsets
 from protocol.data.labels import IGNORED
 from protocol.experiment.sections.learning import TaskSection
@@ -28,6 +30,36 @@ BRIER_OF_MISTAKE = 2
 """An overconfident model wins on each row until it errs, so its total gain must exceed one such mistake."""
 MIN_GAIN = 0.05
 """A personal model must lower the validation error by this share, since these rows also chose its round."""
+NUM_BLOCKS = 20
+"""Rows without groups count in so many consecutive blocks, since neighbours in a file are often alike."""
+LARGE_FACTOR = 5
+"""Errors that differ by more than this factor are not put down to the choice of a few groups."""
+
+
+def is_clearly_better(errors: torch.Tensor, others: torch.Tensor, groups: torch.Tensor | None = None) -> bool:
+    """Return whether a model has clearly smaller errors than another. A model with NaN is never better.
+
+    The gains are added up in each group, and these sums must pass `is_clearly_positive`. That takes at least
+    five groups or rows. With any number of them, it suffices that Student's t-test of the rows finds the
+    other model's errors more than `LARGE_FACTOR` times as large.
+
+    Args:
+        errors: The weighted error of each row, shape (num_rows,).
+        others: Those of the other model.
+        groups: The group of each row, counted from 0. None if rows have no groups.
+    """
+    if not errors.isfinite().all() or not others.isfinite().all():
+        return bool(errors.isfinite().all())
+    num_rows = len(errors)
+    if num_rows < 2:
+        return False
+    if groups is None:
+        groups = torch.arange(num_rows) * min(NUM_BLOCKS, num_rows) // num_rows
+    if is_clearly_positive(torch.bincount(groups, others - errors)):
+        return True
+    excess = others - LARGE_FACTOR * errors
+    critical = float(scipy.special.stdtrit(num_rows - 1, scipy.special.ndtr(STANDARD_ERRORS)))
+    return bool(excess.mean() > critical * excess.std() / sqrt(num_rows))
 
 
 class VerdictScores:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from hearsay.standalone.log_trimming import trim
 from hearsay.standalone.past import Past
+from hearsay.standalone.site_log import trim
 from node.host.site_folder import SiteFolder
 from protocol.stored.site import read_site
 from tests.simulation import invariants

@@ -1,18 +1,21 @@
 """`hearsay bench latency`: runs all steps in turn, and saves the record after each."""
 
+import json
+import os
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from importlib.metadata import version
 from pathlib import Path
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.fork_server import warm_up
 from coordinator.launch.launcher import Launcher
+from coordinator.results.folder.machine import describe_machine, describe_versions
 from coordinator.run import HERE
 from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, Request, Size, Step, order
-from hearsay.cli.bench.environment import describe_environment
-from hearsay.cli.bench.limits import measure_limits
 from hearsay.cli.bench.measure import (
     RunMeasurement,
     cold_startup_wall_s,
@@ -21,13 +24,19 @@ from hearsay.cli.bench.measure import (
     measure_script,
     measure_script_in_containers,
 )
+from hearsay.cli.bench.models import PARAMS, hidden_layers
 from hearsay.cli.bench.prediction import predict
-from hearsay.cli.bench.record import RECORD, BenchRecord, CaseRecord, Limits, SizeRecord, write
+from hearsay.cli.bench.program import output_of
+from hearsay.cli.bench.record import RECORD, BenchRecord, CaseRecord, Environment, Limits, SizeRecord, write
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.extras import require_torch
+from protocol.host.system import num_cores, total_memory_bytes
 
 PICTURE = "bench.png"
+BASELINE_TIMEOUT_WALL_S = 1800.0
+MAX_BASELINE_ROUNDS = 100
+"""Most rounds of the baseline. They suffice for a median, and no higher percentile is needed."""
 
 
 @dataclass(frozen=True)
@@ -179,3 +188,34 @@ def _with_limits(sizes: tuple[SizeRecord, ...], size: Size, limits: Limits) -> t
     before = {record.size: record.limits for record in sizes}
     before[size] = (*before.get(size, ()), limits)
     return tuple(SizeRecord(size=size, limits=found) for size, found in before.items())
+
+
+def describe_environment(torch_threads: int) -> Environment:
+    """Return the processor, memory, versions and load of this machine."""
+    return Environment(
+        machine=describe_machine(),
+        versions=f"{describe_versions()}, pyzmq {version('pyzmq')}",
+        num_cores=num_cores(),
+        memory_bytes=total_memory_bytes(),
+        torch_threads=torch_threads,
+        load_before=os.getloadavg()[0],
+    )
+
+
+def measure_limits(size: Size, *, rounds: int, repeat: int, interrupt: Interrupt) -> Limits:
+    """Run the baseline once; raises Interrupted, or RunError if it fails or takes too long."""
+    command = [sys.executable, "-m", "node.bench.baseline", "--raw", "--json", "--repeats=1"]
+    command += [f"--devices={size.devices}", f"--rounds={min(rounds, MAX_BASELINE_ROUNDS)}"]
+    if size.params in PARAMS:
+        command.append(f"--params={size.params}")
+    else:
+        command += ["--hidden", *map(str, hidden_layers(size.params))]
+    answer = output_of(f"the baseline of {size}", command, interrupt, timeout_wall_s=BASELINE_TIMEOUT_WALL_S)
+    found = json.loads(answer)
+    return Limits(
+        repeat=repeat,
+        baseline_wall_s=found["round_wall_s_p50"],
+        zmq_wall_s=found["transfer_wall_s_mean"],
+        gloo_wall_s=found["gloo_wall_s_mean"],
+        copy_wall_s=found["copy_wall_s_mean"],
+    )

@@ -1,16 +1,20 @@
 """Explains settings in the terminal, by their help texts."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import product
+from typing import TypeAlias
 
-from hearsay.cli.docs.conditions import describe, when_of
 from hearsay.cli.docs.wrapping import MAX_WIDTH, labelled, wrap
+from protocol.experiment.base.condition import Condition, Not, Unless, Wanted, When, in_sentences, in_words
 from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS
 from protocol.experiment.files.descriptions import choices, description, summary
 from protocol.experiment.files.fields import all_fields, limits_of, settings_of
 
 _MAX_IN_FULL = 3
 """More settings of one name, such as `kind`, get a line each."""
+Case: TypeAlias = dict[str, Wanted]
+"""Settings that must all have a wanted value."""
 
 
 def explain_settings(keys: Sequence[str], width: int = MAX_WIDTH) -> str:
@@ -65,3 +69,72 @@ def _description(key: str, width: int) -> list[str]:
     for case in cases:
         lines += wrap(case, width, "  • ")
     return lines + wrap(when.exception(), width, "  ")
+
+
+def when_of(key: str) -> When | None:
+    """Return the conditions that a setting declares."""
+    metadata = all_fields()[key].metadata if key in all_fields() else ()
+    return next((one for one in metadata if isinstance(one, When)), None)
+
+
+def describe(conditions: Sequence[Condition], prefix: str) -> tuple[str, list[str]]:
+    """Return a sentence and the items of the list that follows it; prefix: of the section, as `data.`."""
+    simple = [one for one in conditions if len(one) == 1]
+    compound = [one for one in conditions if len(one) > 1]
+    if len(conditions) == 1 or not compound:
+        return in_sentences(conditions), []
+    start = f"{in_sentences(simple)} In addition, one of these must hold:" if simple else ""
+    items = [", and ".join(map(in_words, case, case.values())) + "." for case in cases(compound, prefix)]
+    return start or "It applies only if one of these holds:", items
+
+
+def cases(conditions: Sequence[Condition], prefix: str) -> list[Case]:
+    """Return the ways in which all conditions can hold: their disjunctive normal form."""
+    found = [_joined(choice) for choice in product(*(one.items() for one in conditions))]
+    kept: list[Case] = []
+    for case in sorted(found, key=len):
+        for simpler in kept:
+            if len(simpler) == 1:
+                case = _without(case, simpler)
+        if all(case.values()):
+            kept.append(case)
+    # A named setting must apply, too: `data.test` implies a table, which its case should say.
+    named = {key for case in kept for key in case}
+    return [
+        _joined([*_implied(case, named, prefix), *case.items()]) if len(case) > 1 else case for case in kept
+    ]
+
+
+def _joined(comparisons: Iterable[tuple[str, Wanted]]) -> Case:
+    case: Case = {}
+    for key, wanted in comparisons:
+        case[key] = _both(case.get(key, wanted), wanted)
+    return case
+
+
+def _both(first: Wanted, second: Wanted) -> Wanted:
+    if isinstance(first, tuple):
+        return tuple(
+            value
+            for value in first
+            if (value in second if isinstance(second, tuple) else value not in second.values)
+        )
+    if isinstance(second, tuple):
+        return _both(second, first)
+    return type(second)(tuple(dict.fromkeys(first.values + second.values)))
+
+
+def _without(case: Case, simpler: Case) -> Case:
+    """Remove from a case the values that a case of one comparison already covers."""
+    [(key, covered)] = simpler.items()
+    if key not in case:
+        return case
+    return case | {key: _both(case[key], Not(covered) if isinstance(covered, tuple) else covered.values)}
+
+
+def _implied(case: Case, named: set[str], prefix: str) -> Iterable[tuple[str, Wanted]]:
+    for key, wanted in case.items():
+        if (when := when_of(prefix + key)) and not when.also and not isinstance(wanted, Unless):
+            for condition in when.conditions():
+                if len(condition) == 1 and condition.keys() <= named:
+                    yield from condition.items()

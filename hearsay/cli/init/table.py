@@ -10,32 +10,35 @@ from pathlib import Path
 
 import tomli_w
 
+from coordinator.launch import describe as questions
 from hearsay.cli.init import recipes, shared_classes
 from hearsay.cli.init.encoder import choose_encoder, make_encoder_relative_
 from hearsay.cli.init.held_out_rows import choose_split, date_overrides, split_notes
 from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
 from hearsay.cli.init.private import add_guarantee_, has_private_recipe, privacy_notes
-from hearsay.cli.init.secure import prepare_secure_sums_
-from hearsay.cli.init.sites import describe, site_settings
 from protocol.data.labels import FEW_NUMBERS, MEASUREMENTS
 from protocol.data.schema import LARGE_INTEGERS
 from protocol.data.spelling import match_names
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
-from protocol.experiment.base.site_files import is_per_device, of_device
+from protocol.experiment.base.limits import MIN_SECURE_DEVICES
+from protocol.experiment.base.site_files import is_per_device, lacks_site_files, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, spread_options
 from protocol.experiment.files.inactive import inactive
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.recipe import KEY, put_
 from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE
+from protocol.experiment.files.toml_text import parse_value
 from protocol.stored.evaluated_run import start_folder
+from protocol.stored.fixed_schema import fixed_schema
 from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import Description
 
 MAX_DEVICES = 4
 MIN_GRADES = 11
 """Fewer whole numbers stay classes: digits and codes are as common among them as ratings."""
+LOCAL_FILES = "runtime.site_files=local"
 
 
 def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: Path) -> tuple[str, str]:
@@ -267,3 +270,45 @@ def _found(experiment: Experiment, described: Description) -> str:
         f"{task}{classes}; {described.num_train:,} training and {described.num_test:,} test samples; "
         f"devices: {experiment.devices}"
     )
+
+
+def prepare_secure_sums_(table: Table, overrides: Sequence[str], *, has_sites: bool) -> None:
+    """Give a first table real links and local files, if the overrides ask for secure aggregation."""
+    given = {key.strip(): text for key, _, text in (one.partition("=") for one in overrides)}
+    if parse_value(given.get("aggregation.secure", "false").strip()) is not True:
+        return
+    put_(table, "radio.kind", "ideal")
+    put_(table, "runtime.site_files", "local")
+    if not has_sites:  # until the rows have been counted
+        table["devices"] = MIN_SECURE_DEVICES
+
+
+def describe(experiment: Experiment) -> Description:
+    """Describe model and data; sites whose data are elsewhere are taken to be like the others."""
+    if lacks_site_files(experiment.data.file, experiment.devices):
+        return questions.describe_present(experiment)
+    return questions.describe(experiment)
+
+
+def site_settings(experiment: Experiment, given: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return further overrides, and notes for the user.
+
+    Args:
+        experiment: The experiment with only the user's settings.
+        given: The keys that the user has set.
+    """
+    if not is_per_device(experiment.data.file):
+        return [], []
+    notes = []
+    is_partial = lacks_site_files(experiment.data.file, experiment.devices)
+    if is_partial:
+        notes.append("note: this host lacks the data of some sites, so the training samples are an estimate")
+    elif experiment.devices == 1 and "devices" not in given:
+        notes.append("note: this host has the data of one site; for more sites, add --set devices=N")
+    if "runtime.site_files" in given or experiment.runtime.site_files == "local":
+        return [], notes
+    schema = fixed_schema(experiment)
+    if is_partial or (schema and schema.dictionary):
+        return [LOCAL_FILES], [*notes, 'note: models stay at the sites (runtime.site_files = "local")']
+    advice = f"note: invited sites would upload their models; to keep them there, add --set {LOCAL_FILES}"
+    return [], [*notes, advice]

@@ -8,12 +8,12 @@ from threading import Event
 from typing import Any
 
 import torch
+from torch.optim import Optimizer
 
 from node.control.control import Terminated
 from node.host.checkpoint import State
 from node.script.checks.replicas import Replicas
 from node.script.first_rank.link import RankLink
-from node.script.first_rank.rest import RankRest
 from node.script.first_rank.tensors import RankTensors, ScatteredBias
 from node.script.first_step import FirstStep
 from node.script.joining import JoinArguments, RunInfo, is_deliberate
@@ -21,6 +21,7 @@ from node.script.model import as_module
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import unwrap, with_wrappers
 from node.script.plain_torch import plain_torch
+from node.script.rest import Rest
 from node.script.rounds import ScriptRounds
 from node.script.shard_record import Position, shard_record
 from node.script.weights import as_size
@@ -33,6 +34,31 @@ _FIRST_STEP = "optimiser.step()"
 _CLOSE = "peer.close()"
 _EMPTY_STATE = {"hearsay_format": FORMAT}
 """The state of any rank but the first. A distributed checkpoint has this key with any number of ranks."""
+
+
+class RankRest(Rest):
+    """On the first rank, each method also orders the other ranks to call it."""
+
+    def __init__(self, tensors: RankTensors, optimisers: Sequence[Optimizer], names: Sequence[str]) -> None:
+        super().__init__(tensors.module, optimisers, names)
+        self._link = tensors.link
+        self.handlers = {"begin_rest": self.begin, "undo_step": self.undo_step_, "end_rest": self.end}
+
+    def begin(self) -> None:
+        """Rest on all ranks."""
+        if self._link.is_in_call:  # the first rank may accept loaded weights alone, in `peer.state_dict`
+            self._link.order("begin_rest")
+        super().begin()
+
+    def undo_step_(self) -> None:
+        """Restore the buffers of all ranks."""
+        self._link.order("undo_step")
+        super().undo_step_()
+
+    def end(self) -> None:
+        """Let the steps of all ranks take effect again."""
+        self._link.order("end_rest")
+        super().end()
 
 
 class RankRounds:

@@ -18,7 +18,6 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.results.history.history import history
 from coordinator.results.log.events import Ended, Started
 from hearsay.cli.bench import latency
-from hearsay.cli.bench import limits as baselines
 from hearsay.cli.bench import probe as probes
 from hearsay.cli.bench.capacity import require_capacity
 from hearsay.cli.bench.cases import (
@@ -168,9 +167,9 @@ def test_other_size_matches_its_baseline(monkeypatch):
         commands.append(command)
         raise RunError("enough")
 
-    monkeypatch.setattr(baselines, "output_of", answer)
+    monkeypatch.setattr(latency, "output_of", answer)
     with pytest.raises(RunError):
-        baselines.measure_limits(case.size, rounds=2, repeat=0, interrupt=Interrupt())
+        latency.measure_limits(case.size, rounds=2, repeat=0, interrupt=Interrupt())
     hidden = tuple(map(int, commands[0][commands[0].index("--hidden") + 1 :]))
     baseline = Work(4, "100k", 1, 1, hidden=hidden).size
     settings = experiment(case, 1)

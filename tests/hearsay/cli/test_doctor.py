@@ -12,11 +12,11 @@ from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.resources.placement import need_of
 from coordinator.launch.resources.programs import Answer
 from hearsay.cli.doctor import capacity, clusters, containers, software
+from hearsay.cli.doctor.command import diagnosis_tables
 from hearsay.cli.doctor.doctor import diagnose, examine, experiment_of
 from hearsay.cli.doctor.facts import Docker, Facts, Folder, Machine, Package, Software
 from hearsay.cli.doctor.finding import size
 from hearsay.cli.doctor.launchers import ON_THIS_MACHINE
-from hearsay.cli.doctor.table import diagnosis_tables
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load

@@ -9,8 +9,7 @@ from torch import nn
 
 from hearsay import join
 from node.learning.model.flops import count_flops, create_counter
-from node.script import flop_observer
-from node.script.costs import StepCosts
+from node.script.costs import StepCosts, _observers
 from protocol.host.notes import take_warnings
 from tests.support.rehearsal import rehearse, scripted
 
@@ -20,8 +19,8 @@ AUTO = {"cycles_per_sample": "auto"}
 @pytest.fixture(autouse=True)
 def without_earlier_observers():
     """Scripts that the fault simulation has killed in this process never stop counting."""
-    while flop_observer._observers:
-        flop_observer._observers.pop()._library._destroy()
+    while _observers:
+        _observers.pop()._library._destroy()
 
 
 def is_observed():

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 
-from coordinator.control.earlier_models import offer_start
+from coordinator.control.file_server import offer_start
 from coordinator.results.history.chosen_model import choose_devices
 from node.learning.model.model_file import save_model
 from node.workloads.trained import build_model, load_of_run, load_teacher, schema_of_run
