@@ -1,4 +1,4 @@
-"""Devices learn over two public traces; docs/developers/radio.md has these experiments."""
+"""Devices learn over two public traces; docs/developers/simulation.md has these experiments."""
 
 import csv
 import gzip

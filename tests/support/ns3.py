@@ -78,7 +78,7 @@ def exchange(case, num_draws=10):
 
 
 def table_row(name, found):
-    """Return the row of docs/developers/ns3.md."""
+    """Return a case as a row of a Markdown table, with the figures of ns-3 in brackets."""
     (time_s, airtime_s, loss), mark = CASES[name]["mean"], " †" * CASES[name]["held_out"]
     return (
         f"| {name}{mark} | {CASES[name]['packets']} | {found[0]:.3f} ({time_s:.3f}) "

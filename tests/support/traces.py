@@ -49,7 +49,7 @@ def public_trace(name):
     usual = Path(__file__).parents[3] / "shared" / "references" / "traces"
     file = Path(os.environ.get("HEARSAY_TRACES") or usual) / name
     if not file.is_file():
-        pytest.skip(f"no {name} here: set HEARSAY_TRACES to its folder, see docs/developers/radio.md")
+        pytest.skip(f"no {name} here: set HEARSAY_TRACES to its folder, see docs/developers/simulation.md")
     return file
 
 

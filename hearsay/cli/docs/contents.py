@@ -56,6 +56,7 @@ FORMER_PAGES: Mapping[str, str] = {
     "dashboard": "tutorial",
     "data-protection": "site-policy",
     "developers/deployment": "rules/deployment",
+    "developers/radio": "rules/radio",
     "dictionary": "consortium",
     "faq": "troubleshooting",
     "hosts": "clusters",

@@ -1,4 +1,4 @@
-"""FedBuff: all devices train at their own pace, and the server steps whenever K updates have arrived.
+"""FedBuff: the server steps whenever K updates have arrived, and a client idles until its update is used.
 
     x += g_k  sum of s(tau_i) w_i (y_i - x_i) / sum of w_i,    s(tau) = 1 / sqrt(1 + tau)
 
