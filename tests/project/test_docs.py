@@ -272,7 +272,7 @@ def test_summary_keys_are_documented():
 
 def test_events_are_documented():
     """Every kind has a paragraph and an example line, in which an ellipsis marks omitted fields."""
-    page = PAGES[Path("docs/developers/events.md")]
+    page = PAGES[Path("docs/rules/events.md")]
     text = section(page, "Events") + section(page, "Fields of a report")
     kinds = {kind.model_fields["kind"].default: kind for kind in get_args(get_args(Event)[0])}
     assert set(re.findall(r"^\*\*`(\w+)`\*\*", text, re.MULTILINE)) == set(kinds)
