@@ -61,7 +61,7 @@ def too_few_samples(data: Data, seed: int) -> str:
 
 
 def _usable_draw(draw: Callable[[int], Drawn], seed: int) -> tuple[Drawn, bool]:
-    """Return the draw of a seed, or of another if it leaves a device too few samples, and whether it did."""
+    """Return a draw that gives each device enough samples, and whether it needed another seed."""
     try:
         return draw(seed), False
     except _SmallDevice:

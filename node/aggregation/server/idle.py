@@ -30,7 +30,7 @@ LOOK_WALL_S = 0.1
 
 
 def lets_clients_sleep(experiment: Experiment) -> bool:
-    """Say whether clients run in workers, and only the end of a round concerns those without a turn in it."""
+    """Say whether unsampled clients may skip their rounds, and report them later."""
     aggregation = experiment.aggregation
     needs_every_round = (
         experiment.radio.kind == "analog",
@@ -171,7 +171,7 @@ class SleepingClient(_SparingRole):
             raise self._leave
 
     def _await_stop_of_server(self) -> None:
-        """Wait for the last ends of a server that was stopped, too, but may be in a long step."""
+        """Wait until a stopping server has sent the end times of its last rounds."""
         clock = RunningClock(monotonic)
         while clock() < FLUSH_WALL_S:
             self._peers.drain()
