@@ -41,9 +41,10 @@ def ci(tmp_path):
 
     def run(*arguments, **replaced):
         mocks = dict.fromkeys(SILENT, "") | {"make": "echo ran $1", "box": "echo ran box", "pgrep": "false"}
+        mocks["docker"] = "false"
         for name, code in (mocks | replaced).items():
             (folder / name).write_text(f"#!/bin/sh\n{code}\n")
-            (folder / name).chmod(0o755)
+            (folder / name).chmod(0o755 if code is not None else 0o644)
         command = [tmp_path / ".ci/run", *arguments]
         return subprocess.run(command, env=variables, capture_output=True, text=True, timeout=RUN_WALL_S)
 
@@ -75,6 +76,19 @@ def test_stages_run_and_are_timed(ci, arguments, stages, calls):
     assert result.returncode == 0, result.stderr
     assert timed(result) == stages
     assert re.findall(r"^ran (.+)", result.stdout, re.MULTILINE) == [".venv/dev.installed", *calls]
+
+
+def test_without_a_box_the_containers_use_the_engine_of_the_host(ci):
+    result = ci(box=None, docker="echo ran docker $1", pytest="echo ran pytest $4", make='echo ran "$@"')
+    assert result.returncode == 0, result.stderr
+    assert "ran docker build\nran docker build\nran pytest docker and not release\n" in result.stdout
+    assert re.search(r"^ran test-rest .*not docker", result.stdout, re.MULTILINE)
+
+
+def test_without_any_engine_the_containers_are_left_out(ci):
+    result = ci("containers", box=None)
+    assert result.returncode == 0, result.stderr
+    assert "left out" in result.stdout
 
 
 @pytest.mark.parametrize(("program", "stage"), [("make", "install"), ("box", "containers")])

@@ -21,6 +21,7 @@ RELAY_SUM = (f"aggregation.method={EXAMPLE}:RelaySum", "graph.kind=edges", "grap
 
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.optional,
     pytest.mark.processes,
     pytest.mark.skipif(not REFERENCE.is_dir(), reason=f"the problem of the paper is not in {REFERENCE}"),
 ]
