@@ -1,1 +1,4 @@
-"""Code shared by devices and the coordinator: settings, radio models, wire format, link layer and theory."""
+"""The library that devices and the coordinator share: settings, radio models, link layer and theory.
+
+Only `wire` is a protocol in the narrow sense.
+"""

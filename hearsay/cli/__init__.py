@@ -1,1 +1,1 @@
-"""The commands of `hearsay`, a module or package for each."""
+"""The commands of `hearsay`: for each its options, and the logic that no other tool needs."""

@@ -16,3 +16,12 @@ def test_the_architecture_page_names_existing_modules():
     named = re.findall(r"`([\w/]+\.py)`", (ROOT / "docs/developers/architecture.md").read_text("utf-8"))
     assert named
     assert [name for name in named if not (ROOT / name).is_file()] == []
+
+
+def test_the_optional_subjects_name_existing_files():
+    section = (ROOT / "CONTRIBUTING.md").read_text("utf-8").split("### Optional subjects")[1].split("###")[0]
+    rows = re.findall(r"(?m)^\|.+\| (`.+) \| (`.+) \|$", section)
+    assert rows
+    for source, tests in rows:
+        for folder, cell in ((ROOT, source), (ROOT / "tests", tests)):
+            assert [name for name in re.findall("`(.+?)`", cell) if not any(folder.glob(name))] == []
