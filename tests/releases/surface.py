@@ -49,6 +49,8 @@ LIMITS = {
     "maximum": "at most",
     "exclusiveMaximum": "below",
 }
+NOT_RECORDED = ("make ", "program benchmarks/")
+"""Tools of developers. Those in the records up to release 0.8 must stay, but later ones may be deleted."""
 
 
 def surface(sweep):
@@ -250,5 +252,6 @@ def checkout():
 
 
 if __name__ == "__main__":
-    lines = (f"{json.dumps(name)}: {json.dumps(value)}" for name, value in surface(sys.argv[1]).items())
+    recorded = (fact for fact in surface(sys.argv[1]).items() if not fact[0].startswith(NOT_RECORDED))
+    lines = (f"{json.dumps(name)}: {json.dumps(value)}" for name, value in recorded)
     sys.stdout.write("{\n" + ",\n".join(lines) + "\n}\n")
