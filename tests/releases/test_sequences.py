@@ -21,8 +21,8 @@ from tests.support.fleet import NO_EXEC
 from tests.support.runs import RUN_WALL_S, Shell, end_session
 
 SEQUENCES = sorted(Path(__file__).with_name("sequences").glob("*.txt"))
-REWRITTEN = ("method", "model.kind", "model.start_from", "data.schema_from", "data.test_file")
-"""A run stores these settings in another form: as the values of a preset, or as absolute paths."""
+REWRITTEN = ("method", "variant", "model.kind", "model.start_from", "data.schema_from", "data.test_file")
+"""A run stores these settings in another form: as the values of a preset or variant, or as absolute paths."""
 
 
 @pytest.fixture
