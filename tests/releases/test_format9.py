@@ -1,0 +1,184 @@
+"""A half-done sweep of variants, a loop over `peer.epochs` and a private run of 0.9 end as they did there."""
+
+import hashlib
+import json
+import os
+import re
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+
+import hearsay
+from tests.support.cli import invoke
+from tests.support.runs import contents, events, parameters
+from tests.support.stored_study import assert_reports_as_written, copy_study, finish
+
+STORED = Path(__file__).with_name("stored") / "format9"
+RATE = "training.learning_rate"
+SWEEP = "seed=1:2", "variant=all", f"--tune={RATE}=0.3,2", "--tune-on=validation"
+CHOSEN_RATES = [0.3, 2, 0.3, 2]
+"""By point. The test score would choose 0.3 for both variants."""
+WRITERS_ARITHMETIC = "a5eff82e19bdd4a2"
+"""`hash_of_arithmetic()` on the host that wrote the folders."""
+
+
+@pytest.fixture
+def study(tmp_path):
+    return copy_study(STORED, tmp_path)
+
+
+def read_json(file):
+    return json.loads(file.read_text())
+
+
+def hash_of_arithmetic():
+    """Return a hash that tells apart processors and versions of torch, which may round differently."""
+    x = torch.randn(64, 64, generator=torch.Generator().manual_seed(0))
+    results = [x @ x, x[:5, :4] @ x[:4, :2], x.sum(1), x.log_softmax(1), x.exp(), x.sin()]
+    digest = hashlib.sha256(f"{torch.__version__} {torch.backends.cpu.get_cpu_capability()}".encode())
+    for result in results:
+        digest.update(result.numpy().tobytes())
+    return digest.hexdigest()[:16]
+
+
+def tolerance():
+    """Return 0 on hosts that compute like the one that wrote the folders."""
+    return 0 if hash_of_arithmetic() == WRITERS_ARITHMETIC else 1e-4
+
+
+def assert_same_models(folder, finished):
+    found = parameters(folder)
+    expected = parameters(finished)
+    assert found.keys() == expected.keys() != set()
+    for file, values in expected.items():
+        np.testing.assert_allclose(found[file], values, rtol=tolerance(), atol=tolerance(), err_msg=file)
+
+
+def assert_ends_as_in_its_release(folder):
+    """Return the summary of the resumed run, which must equal the uninterrupted one in every round."""
+    run = hearsay.load(folder / "interrupted")
+    assert [event["round"] for event in events(run.folder, "resumed")] == [4]
+    assert_same_models(run.folder, folder / "run")
+    expected = hearsay.load(folder / "run").rounds.drop(columns=["wall_s", "bytes_sent"])
+    pd.testing.assert_frame_equal(run.rounds[expected.columns], expected, rtol=tolerance(), atol=tolerance())
+    written = read_json(folder / "run/summary.json")
+    for name in ("valid", "rounds", "score_mean", "joules", "air_s", "packets_sent"):
+        assert getattr(run.summary, name) == pytest.approx(written[name]), name
+    return run.summary
+
+
+def assert_table_and_captions(folder, name, out):
+    """Compare with what 0.9 wrote for the folder `name`. Further columns and clauses are allowed."""
+    table = invoke("table", folder, "--band", "std", "--target", "0.75", "--out", out / "table.csv")
+    plot = invoke("plot", folder, "--out", out / "figure.svg")
+    captions = (STORED / f"sweep/{name}.txt").read_text().splitlines()
+    for result, caption in zip((table, plot), captions, strict=True):
+        assert result.exit_code == 0, result.output
+        for clause in caption.partition(": ")[2].split("; "):
+            assert clause in " ".join(result.output.split())
+    expected = pd.read_csv(STORED / f"sweep/{name}.csv")
+    pd.testing.assert_frame_equal(pd.read_csv(out / "table.csv")[expected.columns], expected)
+
+
+def continue_sweep(shell, study, finished, *options):
+    """Repeat the command of the sweep, and return the sweep, which must end as `finished` did."""
+    folder = study / "sweep/interrupted"
+    file = study / "sweep/experiment.toml"
+    code, _, stderr = shell("sweep", file, *SWEEP, *options, "--out", folder, draws=False)
+    assert code == 0, stderr
+    sweep = hearsay.load_sweep(folder)
+    points = read_json(STORED / "sweep" / finished / "sweep.json")["points"]
+    assert list(sweep.table[RATE]) == CHOSEN_RATES
+    assert list(sweep.table["score_mean"]) == [point["numbers"]["score_mean"] for point in points]
+    assert set(folder.glob("points/*")) == {folder / point["folder"] for point in points}
+    for point in (STORED / "sweep" / finished / "points").iterdir():
+        assert_same_models(folder / "points" / point.name, point)
+    return sweep
+
+
+@pytest.mark.parametrize("name", ["privacy", "script"])
+def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
+    assert_reports_as_written(study, name)
+
+
+def test_stopped_run_knows_the_epsilon_of_each_client(study):
+    file = study / "privacy/interrupted/summary.json"
+    written = read_json(file)
+    file.unlink()
+    assert invoke("report", file.parent, "--no-figure").exit_code == 0
+    for name in ("epsilon", "epsilon_per_device", "private_steps_per_device", "epsilon_caveats"):
+        assert read_json(file)[name] == written[name]
+
+
+@pytest.mark.processes
+def test_sampled_clients_resume_with_their_noise_and_their_spent_epsilon(shell, study):
+    """Client 1 trains only before the stop, 3 only after it, 4 on both sides, and 2 never."""
+    folder = study / "privacy"
+    code, _, stderr = shell("resume", folder / "interrupted", "--no-figure")
+    assert code == 0, stderr
+    summary = assert_ends_as_in_its_release(folder)
+    written = read_json(folder / "run/summary.json")
+    assert list(summary.private_steps_per_device) == written["private_steps_per_device"]
+    assert list(summary.epsilon_per_device) == pytest.approx(written["epsilon_per_device"])
+
+
+@pytest.mark.processes
+def test_private_file_keeps_its_noise_in_a_new_run(shell, study):
+    """The noise is that for all rounds, although a client trains in few of them."""
+    folder = study / "privacy"
+    code, _, stderr = shell("run", folder / "experiment.toml", "--out", folder / "new", "--no-figure")
+    assert code == 0, stderr
+    assert_same_models(folder / "new", folder / "run")
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    "command",
+    ["resume interrupted", "launch network.toml --resume --out interrupted"],
+    ids=["resume", "launch"],
+)
+def test_loop_repeats_only_its_unfinished_epoch(commands, forked_python, study, monkeypatch, command):
+    monkeypatch.setenv("PATH", str(Path(forked_python).parent), prepend=os.pathsep)
+    folder = study / "script"
+    finish(commands.start(*command.split(), "--no-figure", "--", "python", "train.py", cwd=folder))
+    assert_ends_as_in_its_release(folder)
+    for device in range(2):
+        log = (folder / f"interrupted/logs/device-{device}.log").read_text()
+        assert re.findall(r"^epoch (\d)$", log, re.MULTILINE) == ["0", "1", "2", "2", "3"]
+
+
+def test_half_done_sweep_has_its_choices_table_and_captions(tmp_path):
+    """The folder was moved without its data and code, so the paths in it lead nowhere."""
+    folder = shutil.copytree(STORED / "sweep/interrupted", tmp_path / "moved")
+    before = contents(folder)
+    sweep = hearsay.load_sweep(folder)
+    assert list(sweep.table["state"]) == ["finished", "finished", "waiting", "waiting"]
+    assert list(sweep.table["variant"]) == ["Ours", "Exact diffusion"] * 2
+    assert list(sweep.table[RATE]) == CHOSEN_RATES
+    assert_table_and_captions(folder, "interrupted", tmp_path)
+    assert contents(folder) == before
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("copy", [copy_study, shutil.copytree], ids=["in place", "moved"])
+def test_sweep_ends_without_repeating_a_run_or_its_tuning(shell, tmp_path, copy):
+    """In the moved copy, the stored paths stay those of the host that wrote them."""
+    study = copy(STORED, tmp_path / "copy")
+    folder = study / "sweep/interrupted"
+    finished = [*folder.glob("points/*seed=1"), folder / "tuning/points"]
+    before = [contents(one) for one in finished]
+    sweep = continue_sweep(shell, study, "finished")
+    assert [contents(one) for one in finished] == before
+    assert len(sweep.tuning.runs) == 12
+    assert_table_and_captions(folder, "finished", tmp_path)
+
+
+@pytest.mark.processes
+def test_sweep_gets_more_rounds(shell, study):
+    """The finished point of the built-in method continues from its checkpoint."""
+    sweep = continue_sweep(shell, study, "longer", "--set=rounds=6")
+    assert events(sweep.folder / "points/variant=Exact%20diffusion,seed=1", "resumed")
