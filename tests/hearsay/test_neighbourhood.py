@@ -123,8 +123,8 @@ def test_a_wait_names_what_is_missing():
     assert line.start(0).describe_wait() == "a connection to device 1"
     line.start(1)
     line.start(2)
-    assert line.states[0].describe_wait() == "devices 2 and 3 to be ready"
-    assert Line(start_devices=3).start(0).describe_wait() == "2 of devices 1, 2 and 3 to be ready"
+    assert line.states[0].describe_wait() == "devices 2, 3 to be ready"
+    assert Line(start_devices=3).start(0).describe_wait() == "2 of devices 1, 2, 3 to be ready"
 
 
 @pytest.mark.parametrize("device", range(4))

@@ -41,7 +41,7 @@ def test_sites_behind_nat_learn_their_tables_through_a_relay_until_one_is_revoke
         peers.invite(*settings(*chosen, "runtime.outage_wall_s=1"), behind_nat=(1, 2))
         (sites[2].folder / "output.txt").touch()
         peers.join(2)
-        wait_until(lambda: "waits for a connection to devices 0 and 1" in sites[2].output(), sites[2].process)
+        wait_until(lambda: "waits for a connection to devices 0, 1" in sites[2].output(), sites[2].process)
         peers.join(1)
         peers.join(0)
         peers.run_until_all_exchange()

@@ -221,7 +221,7 @@ def _replaced_by_script(table: Table, method: str) -> Iterator[str]:
         )
     for reason, keys in groups.items():
         verb, them = ("has", "it") if len(keys) == 1 else ("have", "them")
-        yield f"{first_few(keys)}: {verb} no effect, since {reason}; leave {them} out"
+        yield f"{first_few(keys, 10)}: {verb} no effect, since {reason}; leave {them} out"
 
 
 def _unused_traces(table: Table, experiment: Experiment) -> Iterator[str]:

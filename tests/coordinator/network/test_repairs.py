@@ -176,6 +176,6 @@ def test_robust_rule_keeps_the_sparse_graph_of_an_unlucky_seed(initial):
     robust = initial("method=dpsgd", "devices=6", "seed=8", "aggregation.rule=krum")
     network = lay_out(robust)
     assert network.graph.edges == lay_out(plain).graph.edges
-    assert any("no mixing on devices 0, 1, 2, 3 and 2 more" in line for line in network.warnings(robust))
+    assert any("no mixing on devices 0, 1, 2, 3, 4, 5;" in line for line in network.warnings(robust))
     with pytest.raises(BadInput, match="no honest device has more than"):
         lay_out(robust.model_copy(update={"devices": 4}))

@@ -25,7 +25,7 @@ def test_many_devices_give_few_and_short_lines():
     warnings = DeviceWarnings()
     for device in range(10_000):
         warnings.add(device, ["common", f"own {device}"])
-    assert warnings.lines()[0] == "devices 0, 1, 2, 3, 4, 5, 6, 7 and 9992 more: common"
+    assert warnings.lines()[0] == "devices 0, 1, 2, 3, 4, 5, 6, 7 and 9,992 more: common"
     assert len(warnings) == MAX_LINES + 1
 
 

@@ -296,7 +296,7 @@ def test_silent_link_to_lost_device_is_valid():
 def test_many_silent_links_are_counted():
     silent = heard(0, "wall", attempts=0)
     rounds = [report(d, 0, links={o: silent for o in range(3) if o != d}) for d in range(3)]
-    assert "from device 0 to 2 (tcp://c:3), 4 more: check" in summary_of(*rounds).invalid_reason
+    assert "from device 0 to 2 (tcp://c:3) and 4 more: check" in summary_of(*rounds).invalid_reason
 
 
 DIVERGED = {"loss": {"loss": NAN}, "test loss": {"test_loss": inf}, "parameters": {"finite": False}}

@@ -66,10 +66,10 @@ def test_false_labels_are_only_other_data():
         ([], []),
         ([MEAN, "graph.kind=ring"], []),
         (["aggregation.kind=none"], []),
-        (["graph.kind=star"], ["needs 4 neighbours, so there is no mixing on devices 1, 2, 4, 5 and 5 more"]),
+        (["graph.kind=star"], ["needs 4 neighbours, so there is no mixing on devices 1, 2, 4, 5, 6, 7, "]),
         (
             ["graph.kind=ring", "aggregation.tolerated=1", "attack.devices=[0,2]"],
-            ["no spare neighbour on devices 1, 3, 4, 5 and 6 more", "not protect device 1, with up to 2"],
+            ["no spare neighbour on devices 1, 3, 4, 5, 6, 7, ", "not protect device 1, with up to 2"],
         ),
     ],
 )
