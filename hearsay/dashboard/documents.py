@@ -147,8 +147,8 @@ def run_curves(record: RunRecord) -> Object:
     history = record.history
     honest, num_rounds = history.honest(range(history.num_devices)), _num_shown(record)
     curves = {"consensus": history.consensus.over([0])} | {
-        name if name == LOSS else f"metrics/{name}": series.over(honest, num_rounds)
-        for name, series in history.curves.items()
+        name if name == LOSS else f"metrics/{name}": one.over(honest, num_rounds, history.keeping_last(name))
+        for name, one in history.curves.items()
         if honest
     }
     for name, series in history.error_curves.items():

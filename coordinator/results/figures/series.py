@@ -35,13 +35,13 @@ class LinkLoss:
 def over_devices(run: History, value: str) -> DeviceCurve:
     """Return the curve of "loss" or a metric over honest devices that survived, or over all if none did.
 
-    Rounds that not all of them reached are left out, unless some device finished none. A device that left
-    early counts in the rounds before, and so does a script with a shorter loop.
+    Rounds that not all of them reached are left out, unless some device finished none. A device that has left
+    keeps its last value, and so does a script with a shorter loop.
     """
     devices = run.honest(run.survivors) or run.honest(range(run.num_devices))
-    complete = min(run.devices[device].last_round for device in run.stayed or devices) + 1
+    complete = min((run.devices[device].last_round + 1 for device in run.awaited), default=0)
     curve = run.curves.get(value) or ThinnedSeries(run.num_devices)
-    return curve.over(devices, None if run.finished else complete or None)
+    return curve.over(devices, None if run.finished else complete or None, run.keeping_last(value))
 
 
 def progress_of(run: History, metric: str) -> DeviceCurve:

@@ -347,6 +347,18 @@ class History(Attendance):
             is_optional=name == ROC_AUC,
         )
 
+    def keeping_last(self, name: str) -> set[int]:
+        """Return the devices whose last value counts in all later rounds, as it does in `last_values`."""
+        if not self.started.has_script:
+            return {event.device for event in self.left}
+        return set() if self.started.has_stale_clients and name != LOSS else set(self.survivors)
+
+    @property
+    def awaited(self) -> list[int]:
+        """Devices that must have reached a round for it to be complete: those that have not left."""
+        devices = self.honest(self.survivors) or self.honest(range(self.num_devices))
+        return sorted(set(devices) - {event.device for event in self.left})
+
     def mean_error(self, name: str) -> float | None:
         """Return the mean of an aggregation error over all rounds of the honest receivers, if it has one."""
         receivers = [self.devices[device].analog for device in self.honest(range(self.num_devices))]

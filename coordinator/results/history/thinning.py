@@ -1,14 +1,14 @@
 """Thins values that devices report round by round, so that their memory does not grow with the rounds."""
 
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import isfinite
 
 import numpy as np
 
 from coordinator.results.history.blocks import Blocks
-from protocol.arrays import Floats
+from protocol.arrays import Bools, Floats, Ints
 from protocol.random_streams import Purpose, stream
 
 MAX_POINTS = 800
@@ -61,8 +61,13 @@ class ThinnedSeries:
         sums[-2] += round_ + 1
         sums[-1] += 1
 
-    def over(self, devices: Sequence[int], num_rounds: int | None = None) -> DeviceCurve:
-        """Return mean and range over some devices, in blocks that begin within the first num_rounds."""
+    def over(
+        self, devices: Sequence[int], num_rounds: int | None = None, ended: Collection[int] = ()
+    ) -> DeviceCurve:
+        """Return mean and range over some devices, in blocks that begin within the first num_rounds.
+
+        ended: devices that keep their last value.
+        """
         end = None if num_rounds is None else -(-num_rounds // self._sums.block)
         table = self._sums.values[:end]
         sums, numbers, faults = (
@@ -72,13 +77,27 @@ class ThinnedSeries:
         known = (numbers + faults).any(axis=0)
         numbers, faults = numbers[:, known], faults[:, known]
         sums = np.ma.masked_array(sums[:, known], numbers == 0)
-        values, (rounds, number) = sums / np.maximum(numbers, 1), table[known, -2:].T
+        points, sources = keep_last(numbers + faults > 0, [device in ended for device in devices])
+        values = np.take_along_axis(sums / np.maximum(numbers, 1), sources, axis=1)
+        rounds, number = table[known, -2:][points].T
         mean, low, high = (f(values, axis=0).filled(np.nan) for f in (np.ma.mean, np.ma.min, np.ma.max))
         if self.weights:
             weights = [self.weights[device] for device in devices]
             mean = np.ma.filled(np.ma.average(values, axis=0, weights=weights), np.nan)
         broken = {int(k[k > 0].min()): int(np.count_nonzero(k)) for k in faults.T if k.any()}
         return DeviceCurve(rounds / number, mean, low, high, int(numbers.max(initial=1)), broken)
+
+
+def keep_last(has_value: Bools, has_ended: Sequence[bool]) -> tuple[Ints, Ints]:
+    """Return the points of a curve in which ended devices keep their last value, and each value's point.
+
+    has_value has a row for each device, and so has the second result. A point with nothing but such last
+    values is left out unless it ends the curve, since the other devices were not evaluated there.
+    """
+    points = np.arange(has_value.shape[1])
+    last = np.where(has_ended, (has_value * points).max(axis=1, initial=0), len(points))[:, None]
+    points = points[(has_value & (points < last)).any(axis=0) | (points == len(points) - 1)]
+    return points, np.minimum(points, last)
 
 
 def _first_fault(earlier: Floats, later: Floats) -> Floats:

@@ -9,9 +9,11 @@ import numpy as np
 import pandas as pd
 
 from coordinator.results.history import frames
-from coordinator.results.history.history import MEAN_MODEL, History, history
+from coordinator.results.history.history import LOSS, MEAN_MODEL, History, history
+from coordinator.results.history.thinning import keep_last
 from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Thinned
+from coordinator.results.summary.summary import Summary
 from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve, mean_per_evaluation
 from hearsay.sweeps.analysis.grouping import group_runs
 from hearsay.sweeps.analysis.labels import Renames, label_groups
@@ -27,6 +29,8 @@ X_COLUMNS = ("round", "air_s", "joules", "bytes", "tx_bytes", "wall_s")
 BANDS = ("seed", "std", "device")
 CONSENSUS = "consensus_distance"
 SINR = "sinr_db"
+TOTALS = ("air_s", "joules", "joules_compute", "joules_tx", "joules_rx", "joules_idle", "joules_extra")
+"""Fields of the summary that `--y` takes."""
 _OF_EACH_ROUND = (SINR, "tx_bytes", "extra_s", "extra_j")
 _AT_END = "values at the end of each run"
 _SO_FAR = "bytes so far"
@@ -73,8 +77,8 @@ def read_curves(
     """Read the curves of runs and sweeps; raises BadInput.
 
     x: one of X_COLUMNS; with a numeric setting or an empty text, each run gives one point, its result.
-    y: a metric of the task, "loss", "consensus" or another column of `rounds`; empty for the score;
-    "score_mean" for the mean score of the devices, even in runs that evaluate the averaged model.
+    y: a metric of the task, "loss", "consensus", another column of `rounds` or one of TOTALS; empty for the
+    score; "score_mean" for the mean score of the devices, even in runs that evaluate the averaged model.
     band: one of BANDS. Except with "device", a metric is that of the averaged model in runs that have it.
     names: the variant of each run; by default, labels follow from the settings.
     """
@@ -107,10 +111,16 @@ def read_curves(
             shown = y if of_devices else _progress_column(log, y)
             columns.add(shown)
             metrics.update(map(frames.metric_column, (score.name, *log.metrics)))
-            if x in X_COLUMNS:
+            stored = _stored_results(run.summary).get(shown)
+            if y in TOTALS and (y in X_COLUMNS or y not in frames.rounds(log)):  # unless a component logs it
+                trace = _total(run, x, y, band)
+                result = "totals of each run"
+            elif x in X_COLUMNS:
                 trace = _trace(log, x, shown)
+                if stored is not None and not log.honest(log.diverged):
+                    trace.over_devices[0, -1] = stored
             else:
-                trace, result = _result(log, float(run.value(x) or 0), shown)
+                trace, result = _result(log, float(run.value(x) or 0), shown, stored)
             repeated = ["same seed as another run"] if repeats[run.value(x), run.value(SEED)] > 1 else []
             seeds.append(Seed(run, trace, [*faults_of(run, log), *repeated]))
         rows.append((name, seeds))
@@ -143,6 +153,33 @@ def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
             raise BadInput(f"--x {x}: the run {run.folder} has {found}; name a numeric setting")
 
 
+def _stored_results(summary: Summary | None) -> dict[str, float | None]:
+    """Return the final values that a summary has, by column of `rounds`."""
+    if summary is None:
+        return {}
+    metrics = summary.metrics_mean | {summary.score.name: summary.score_mean}
+    return {
+        **{frames.metric_column(name): value for name, value in metrics.items()},
+        **{MEAN_MODEL + name: value for name, value in summary.mean_model_metrics.items()},
+        LOSS: summary.loss_mean,
+        CONSENSUS: summary.consensus_distance,
+    }
+
+
+def _total(run: StudyRun, x: str, y: str, band: str) -> Trace:
+    """Return one point for a run: one of TOTALS. Raises BadInput."""
+    if x in X_COLUMNS or band == "device":
+        raise BadInput(
+            f"--y {y}: a run has one such total; name a setting with --x, and use --band seed or std"
+        )
+    total = getattr(run.summary, y, None)
+    if total is None:
+        raise BadInput(
+            f"--y {y}: {run.folder} has no such total; name runs that have ended, with simulated time"
+        )
+    return Trace(np.array([float(run.value(x) or 0)]), np.full((3, 1), total))
+
+
 def _progress_column(run: History, column: str) -> str:
     """Return the column of the same metric for the averaged model, if a run has that; else the column."""
     of_mean = {frames.metric_column(name): MEAN_MODEL + name for name in run.mean_model_curves}
@@ -161,13 +198,13 @@ def scores(run: History) -> list[tuple[int, float]]:
 def _trace(run: History, x: str, y: str) -> Trace:
     """Return one run, over the honest devices that were not lost, in the rounds that all of them reached.
 
-    x is the time of the slowest device, or the energy or the bytes of all. Rounds without a finite value are
-    left out, which may be all rounds of a run that diverged.
+    A device that has ended keeps its last metrics and loss. x is the time of the slowest device, or the
+    energy or the bytes of all. Rounds without a finite value are left out, which may be all of them.
     """
     run_id, table = run.started.run_id, frames.rounds(run)
     known = sorted(set(table.columns) - {"device", *X_COLUMNS} | {"tx_bytes"})
     if y not in known:
-        raise BadInput(f"--y {y}: {run_id} has none; expected one of: {', '.join(known)}")
+        raise BadInput(f"--y {y}: {run_id} has none; expected one of: {', '.join([*known, *TOTALS])}")
     if x in ("bytes", "tx_bytes"):
         table[_SO_FAR] = _bytes_so_far(run, table, x)
     elif x != "round" and table[x].isna().all():
@@ -177,18 +214,20 @@ def _trace(run: History, x: str, y: str) -> Trace:
         return table.pivot(index="round", columns="device", values=column).astype(float)
 
     devices = run.honest(range(run.num_devices))
-    complete = by_device("local_steps").reindex(columns=run.stayed or devices).notna().all(axis=1)
+    complete = by_device("local_steps").reindex(columns=run.awaited).notna().all(axis=1)
     # Relays have no scores, but a battery or a method's values may be of interest.
     first = run.started.num_relays * (y in ("trains", "local_steps"))
     shown = [device for device in run.survivors if device >= first and device not in run.started.attackers]
     values = by_device(y).reindex(columns=shown or devices).replace([np.inf, -np.inf], np.nan)
+    values = (values if run.finished else values[complete]).dropna(how="all")
+    if y == LOSS or y in map(frames.metric_column, run.metrics):
+        ended = run.keeping_last(y) - run.diverged.keys()
+        points, sources = keep_last(values.notna().to_numpy().T, [device in ended for device in values])
+        kept = np.take_along_axis(values.to_numpy(), sources.T, axis=0)
+        values = pd.DataFrame(kept, values.index[points], values.columns)
     for device, first in run.diverged.items():  # a mean of the other devices would hide it
         if device in values:
-            values[values[device].isna() & (values.index >= first)] = np.nan
-    values = (values if run.finished else values[complete]).dropna(how="all")
-    for device, rounds in run.finished.items():  # a script with a shorter loop counts with its last value
-        if device in values:
-            values.loc[values.index >= rounds, device] = values[device].ffill()
+            values = values[values[device].notna() | (values.index < first)]
     if values.empty and run.honest(run.diverged):
         return Trace(np.empty(0), np.empty((3, 0)))
     if values.empty:
@@ -225,10 +264,11 @@ def _bytes_so_far(run: History, table: pd.DataFrame, x: str) -> list[int]:
     return [so_far[row] for row in zip(table["device"], table["round"], strict=True)]
 
 
-def _result(run: History, place: float, y: str) -> tuple[Trace, str]:
-    """Return one point for a run, and what it is: the last value, or NaN if the run has diverged since.
+def _result(run: History, place: float, y: str, stored: float | None) -> tuple[Trace, str]:
+    """Return one point for a run, and what it is: the final value, or NaN if the run has diverged since.
 
-    Aggregation errors and `_OF_EACH_ROUND` vary freely between rounds, so they give their mean instead.
+    stored: this value in the summary, if any. Aggregation errors and `_OF_EACH_ROUND` vary freely between
+    rounds, so they give their mean instead.
     """
     result = "means over all rounds" if y in ERRORS else _AT_END
     if y.removeprefix("radio_") in _OF_EACH_ROUND and f"radio_{y}" not in frames.rounds(run):
@@ -243,6 +283,8 @@ def _result(run: History, place: float, y: str) -> tuple[Trace, str]:
         values = np.array([[run.mean_error(y)], [min(of_devices)], [max(of_devices)]], dtype=float)
     elif result != _AT_END:
         values = trace.over_devices.mean(axis=1, keepdims=True)
+    elif stored is not None:
+        values[0] = stored
     if any(first >= trace.x[-1] for device, first in run.diverged.items() if run.honest([device])):
         values = np.full_like(values, np.nan)
     return Trace(np.array([place]), values), result

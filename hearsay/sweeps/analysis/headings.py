@@ -14,9 +14,16 @@ X_LABELS = {
     "wall_s": "Wall-clock time (s)",
 }
 LABELS = {
+    "air_s": X_LABELS["air_s"],
+    "joules": X_LABELS["joules"],
+    "joules_compute": "Computing energy of all devices (J)",
+    "joules_tx": "Transmit energy of all devices (J)",
+    "joules_rx": "Receive energy of all devices (J)",
+    "joules_idle": "Idle energy of all devices (J)",
+    "joules_extra": "Extra energy of all devices (J)",
     "battery_joules": "Battery charge (J)",
     "harvested_joules": "Harvested energy (J)",
-    "loss": "Training loss",
+    "loss": "Local training loss",
     "validation_loss": "Validation loss",
     "bytes_sent": "Bytes passed to sockets per device and round",
     "tx_bytes": "Bytes transmitted per device and round",

@@ -219,6 +219,8 @@ def unit_of(name: str) -> str:
 def title_of(key: str) -> str:
     """Return a key as the title of a legend, as in `tx power (dBm)` for radio.tx_power_dbm."""
     section, _, name = key.rpartition(".")
+    if name in ("seconds", "joules"):
+        return f"{section} ({UNITS[name]})"
     words = section if name == "kind" else name
     unit, suffix = unit_of(words), _unit_suffix(words)
     if suffix.startswith("_"):

@@ -234,7 +234,7 @@ def test_panels_with_a_lost_device():
 
 
 def test_panels_with_a_device_that_left():
-    """Means include the device until its last round, which is marked."""
+    """The device keeps its last score, and its last round is marked."""
     reports = [report(d, r, accuracy=0.9 if d else 0.3) for r in range(5) for d in range(3) if d or r < 2]
     run = run_of(3, reports=reports, distances=[1.0] * 5, left={0: 2})
     for draw_panel in (draw_score, draw_loss, draw_consensus):
@@ -243,14 +243,14 @@ def test_panels_with_a_device_that_left():
         assert len(line.get_xdata()) == 5
         assert (list(mark.get_xdata()), mark.get_marker(), mark.get_color()) == ([2], "v", AMBER)
         assert legend_of(axes) == ["run", LEFT]
-    assert over_devices(run, "accuracy").mean == pytest.approx([0.7, 0.7, 0.9, 0.9, 0.9])
+    assert over_devices(run, "accuracy").mean == pytest.approx([0.7] * 5)
     assert headline(run).endswith("finished after 5 rounds; 1 device left early")
     axes = panel(draw_graph, run)
     assert legend_of(axes)[-1] == LEFT
     assert [to_hex(text.get_color()) == AMBER.lower() for text in axes.texts] == [True, False, False]
     all_left = run_of(3, reports=reports, left={0: 2, 1: 5, 2: 5})
     assert headline(all_left).endswith("finished after 2 rounds; 3 devices left early")
-    assert list(over_devices(all_left, "accuracy").rounds) == [1, 2]
+    assert list(over_devices(all_left, "accuracy").rounds) == [1, 2, 3, 4, 5]
 
 
 def test_mean_without_surviving_devices():
