@@ -61,6 +61,7 @@ def run_part(
     With tuning, it first runs its share of the tuning runs. Unless tunes_only, it then runs or awaits all
     others that its own points depend on.
     """
+    grid.check_spare_rows()
     grid = as_begun(grid, out)
     folder = SweepFolder.shared(out, grid)
     runner = PointRunner(hosts, view, interrupt)

@@ -31,7 +31,6 @@ from coordinator.results.summary.validity import (
     privacy_spent,
     spent_budgets,
 )
-from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
 from protocol.radio.simulated_costs import shows_simulated_costs
@@ -133,7 +132,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         roc_auc_per_device=tuple(map(aucs.get, range(run.num_devices))) if aucs else (),
         metrics_per_device=tuple(one.metrics for one in run.devices) if experiment.is_evaluation else (),
         num_test_per_device=run.started.num_test if experiment.is_evaluation else (),
-        has_local_tests=is_per_device(experiment.data.test_file or experiment.data.file),
+        has_local_tests=experiment.data.has_own_test_files,
         best_round=max((one.best_round for one in run.validated.values()), default=None),
         final_rounds=max((one.final_rounds for one in run.validated.values()), default=0),
         verdicts=verdicts,

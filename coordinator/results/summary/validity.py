@@ -25,7 +25,6 @@ from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
-from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, has_stale_clients
 from protocol.experiment.sections.learning import EQUAL_REWARDS
@@ -79,7 +78,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
 
 def _unscored_sites(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Warn if the scores lack the test sets of clients that have not received the server's last model."""
-    has_own_tests = is_per_device(experiment.data.test_file or experiment.data.file)
+    has_own_tests = experiment.data.has_own_test_files
     if experiment.aggregation.final_average or not (has_own_tests and has_stale_clients(experiment)):
         return ()
     num_scored = len(run.last_values(run.started.score.name))

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from math import prod
 from pathlib import Path
@@ -410,6 +410,9 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
             f"{first}: there is no such file, but {second.name}; number the files from 0, like the devices"
         )
     found, pixels = _find(request), None
+    if data.holdout and found.is_test is None and (found.test is not None or data.test_file):
+        # Marks without a test row keep `split` from drawing a test set.
+        found = replace(found, test=None, is_test=np.zeros(len(found.samples), np.bool_))
     if request.encodes_pixels:
         found, pixels = with_pixel_encoding(found, data, is_private=request.is_private)
     if data.has_encoder and pixels is not None:
@@ -473,10 +476,11 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     is_left_out = site == 0 and is_per_device(data.file) and beyond.exists()
     left_out = [f"{beyond.name} is not used, since devices = {num_devices}"] * is_left_out
     where = "data" if site is None else f"data of device {site}"
+    has_common_test = data.test_file and found.test is not None and not is_per_device(data.test_file)
     summary = DataSummary(
         is_local=site is not None,
         fingerprint=fingerprint([scan.fingerprint for scan in scans], rows.groups, found.is_test),
-        common_test=scans[-1].fingerprint if data.test_file and not is_per_device(data.test_file) else "",
+        common_test=scans[-1].fingerprint if has_common_test else "",
         num_train=len(rows.train),
         num_test=len(rows.test),
         form=common_form({"the training set": scans[0].form, "the test set": scans[-1].form}),
@@ -513,7 +517,8 @@ def _find(request: _Request) -> Found:
         use: ImageUse = "pretrained" if pretrained else "built-in" if takes_floats else "own"
         image_use = use if request.encodes_pixels and not (of_texts or has_problems) else None
         return find_custom(data, seed, site, of_texts, has_problems=has_problems, image_use=image_use)
-    file, test_file = (of_device(name, site or 0) for name in (data.file, data.test_file))
+    file = of_device(data.file, site or 0)
+    test_file = "" if data.holdout else of_device(data.test_file, site or 0)
     if request.is_test_only:
         file = test_file
     mine = data.model_copy(update={"file": file, "test_file": test_file})

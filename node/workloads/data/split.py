@@ -2,7 +2,7 @@
 # See docs/decisions/0250-test-rows-stand-for-future-rows.md
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal, TypeAlias
 
@@ -48,6 +48,7 @@ def split(
 ) -> Split:
     """Hold a test set out unless there is one, and limit both sets; raises BadInput.
 
+    With `data.holdout`, some training rows then replace the test set, which must be among the samples.
     site: names the device and its file, if the data are its own.
     """
     has_test = found.test is not None or found.is_test is not None
@@ -61,17 +62,19 @@ def split(
         train, test = np.arange(len(found.samples)), np.arange(len(found.test))
     else:
         is_test = found.is_test
-        if is_test is None and test_by == "time":
-            is_test = _latest(
-                found, np.arange(len(found.samples)), data.test_fraction, has_classes=has_classes
-            )
-        elif is_test is None:
-            is_test = _held_out(found, data, seed, by_groups=test_by == "groups")
+        if is_test is None:
+            rows = np.arange(len(found.samples))
+            is_test = _held_out(found, rows, data, seed, test_by, has_classes=has_classes)
         train, test = np.flatnonzero(~is_test), np.flatnonzero(is_test)
     if site and not has_test and not len(train):  # the other sites can still learn with it
         if len(test) == 1:
             warnings = (f"{site} has one sample, on which it is both trained and tested",)
         train, test = test[:1], test if len(test) == 1 else test[1:]
+    if data.holdout and len(train):
+        rest, again = _second_split(found, train, data, validate_by)
+        test_by, _, warnings = _units(rest, again, site, num_devices)
+        marks = _held_out(found, train, again, seed, test_by, has_classes=has_classes)
+        train, test = train[~marks], train[marks]
     if not len(train):
         where = site or data.file or "data"
         raise BadInput(f"{where}: all {len(test)} samples are held out for testing; give more samples")
@@ -85,6 +88,16 @@ def split(
     if of_test is not None and not warnings and test_by != "time":
         warnings = _leak(found.groups[train[chosen]], of_test[test], data, has_test=has_test)
     return Split(train[chosen], test, train, numbers[chosen], warnings, validate_by)
+
+
+def _second_split(found: Found, train: Indices, data: Data, by: Unit) -> tuple[Found, Data]:
+    """Return the groups and times of the training rows, and the settings that hold out `data.holdout`."""
+    groups = None if found.groups is None else found.groups[train]
+    times = None if found.times is None else found.times[train]
+    # Too few groups give way to rows, unless the user has asked for whole groups however few they are.
+    min_groups = 1 if data.test_by == "groups" and data.min_groups == 1 else 2
+    settings = {"test_by": by, "test_fraction": data.holdout, "min_groups": min_groups}
+    return replace(found, groups=groups, times=times), data.model_copy(update=settings)
 
 
 def usable_split_seed(
@@ -149,10 +162,12 @@ def _num_held_out(number: int, fraction: float) -> int:
     return max(1, round(number * fraction))
 
 
-def _held_out(found: Found, data: Data, seed: int, *, by_groups: bool) -> Array:
-    """Mark `data.test_fraction` of the samples, or of the groups, at random."""
-    units = _whole_groups(found.groups, data) if by_groups and found.groups is not None else None
-    num_units = len(found.samples) if units is None else int(units.max()) + 1
+def _held_out(found: Found, rows: Indices, data: Data, seed: int, by: Unit, *, has_classes: bool) -> Array:
+    """Mark `data.test_fraction` of some rows: the latest, or random groups or samples."""
+    if by == "time":
+        return _latest(found, rows, data.test_fraction, has_classes=has_classes)
+    units = _whole_groups(found.groups[rows], data) if by == "groups" and found.groups is not None else None
+    num_units = len(rows) if units is None else int(units.max()) + 1
     num_test = _num_held_out(num_units, data.test_fraction)
     marks = np.zeros(num_units, np.bool_)
     marks[stream(seed, Purpose.TEST_SPLIT).permutation(num_units)[:num_test]] = True

@@ -234,6 +234,8 @@ def _check_table(experiment: UncheckedExperiment) -> Iterator[str]:
         yield "data.test_file: names {device}, and data.file does not; name it in both, or in data.file only"
     if data.test_by == "time" and not data.time:
         yield "data.test_by = time: needs data.time, the column of a table with the time of each row"
+    if data.holdout and not experiment.rounds:
+        yield "data.holdout: an evaluation (rounds = 0) scores the test set; leave this setting out"
     yield from _check_encoder(experiment)
     if data.kind != "table":
         return

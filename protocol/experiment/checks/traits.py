@@ -476,6 +476,7 @@ PARTS: tuple[Part, ...] = (
         only=lambda e: is_per_device(e.data.file) and is_per_device(e.data.test_file or e.data.file),
         remedy="name a common data.test_file",
     ),
+    Part("data.holdout", breaks=(T.COMMON_TEST,), only=lambda e: is_per_device(e.data.file)),
     # Local training
     SCRIPT,
     Part("training.optimiser = sgd"),

@@ -10,6 +10,7 @@ from pydantic import Discriminator, Field, Tag
 from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import Options, OrCustom, is_custom
 from protocol.experiment.base.section import NUMBER_OR_WORD, OrAuto, Section
+from protocol.experiment.base.site_files import is_per_device
 
 DECODING_VERSION = 2
 MAX_CALIBRATION_ROUNDS = 10_000
@@ -172,6 +173,9 @@ class Data(Section):
     )
     """What is held out: random `samples`, whole `groups`, or the latest by `time`. It applies to data without
     a test set."""
+    holdout: Annotated[float, Field(ge=0, le=0.5), When("kind != quadratic")] = 0.0
+    """Fraction of the training samples that replaces the test set: whole groups, the latest rows, or else
+    random ones. With `--tune-on holdout`, it applies only to the tuning runs, and 0 stands for 0.15."""
     max_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of training samples of all devices together, drawn at random. 0 means no limit."""
     max_test_samples: Annotated[int, Field(ge=0)] = 0
@@ -229,6 +233,11 @@ class Data(Section):
         return self.kind in IN_FILES or is_custom(self.kind)
 
     @property
+    def has_own_test_files(self) -> bool:
+        """Whether each device takes its test samples from a file of its own."""
+        return is_per_device(self.file if self.holdout else self.test_file or self.file)
+
+    @property
     def is_files(self) -> bool:
         """Whether the data set consists of images in files."""
         return self.kind in ("fashion_mnist", "cifar10")
@@ -246,6 +255,8 @@ class Data(Section):
         number = NUM_IMAGES.get(self.kind, self.num_samples)
         if not self.is_files:
             number -= max(1, round(number * self.test_fraction))
+        if self.holdout:
+            number -= max(1, round(number * self.holdout))
         return min(number, self.max_samples) if self.max_samples else number
 
     @property

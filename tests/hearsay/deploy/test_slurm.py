@@ -567,7 +567,7 @@ def test_paper_study_continues_from_a_copy(cluster, shell, tmp_path):
     assert run_ids(copy / "runs/snr").items() > before.items()
     assert_same_sweep(copy / "runs/snr", local / "runs/snr", (laptop, copy, local))
     stored = record(copy / "runs/snr")
-    assert stored["tuning"]["on"] == "validation"
+    assert stored["tuning"]["on"] == "holdout"
     first, *others = tomllib.loads(file.read_text())["variants"]
     rates = {cell["settings"]["variant"]: cell["tuned"]["training.learning_rate"] for cell in stored["cells"]}
     assert rates == {first: OWN_CANDIDATE} | dict.fromkeys(others, 0.001)

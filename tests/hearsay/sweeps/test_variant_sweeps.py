@@ -144,7 +144,7 @@ def test_setting_needs_an_effect_in_one_point(small, axes, overrides):
     [
         (f"{RATE}=1", ["validation.fraction=0"], "validation", "needs validation rows in every run"),
         ("", [], "validation", "nothing is tuned"),
-        (f"{RATE}=1", [], "valid", 'expected "test" or "validation"'),
+        (f"{RATE}=1", [], "valid", 'expected "test", "holdout" or "validation"'),
     ],
 )
 def test_tuning_on_validation_is_refused(tmp_path, tuned, overrides, on, message):
@@ -191,7 +191,7 @@ def test_tuned_variants(swept, shell, tmp_path):
     alone = hearsay.run(file, settings, out=tmp_path / "run", progress=False)
     np.testing.assert_equal(parameters(out / "points" / "variant=Ours,seed=1"), parameters(alone.folder))
     code, _, stderr = shell("sweep", file, *SWEEP[:4], "--out", out)
-    assert (code, "is tuned by the validation loss; add --tune-on validation" in stderr) == (2, True)
+    assert (code, "is tuned without the test set; add --tune-on validation" in stderr) == (2, True)
 
 
 @pytest.mark.processes
