@@ -16,7 +16,7 @@ This page describes every public name of the package `hearsay`. [Studies in Pyth
 [your own training script](scripts.md) and [custom components](components.md) show them in use."""
 SECTIONS = {
     "Running experiments": "run run_all compare sweep plan load_experiment resume Experiment",
-    "Results": "load load_sweep table Run Runs Comparison Sweep Tuning estimate Estimate paper_style",
+    "Results": "load load_sweep table plot Run Runs Comparison Sweep Tuning estimate Estimate paper_style",
     "Training scripts": "join Peer shard device_seed TrainerCallback LightningCallback",
     "Custom components": "Dataset Task Samples Method MessageSpec GossipStep Answers Heard RoundState "
     "AnalogBlock ChannelState LinkQuality "

@@ -84,22 +84,19 @@ def plot(
     Example: hearsay plot runs/power --x joules --y accuracy --out power.pdf
     """
     with report_errors():
-        from hearsay.sweeps.analysis.curves import BANDS, X_COLUMNS, read_curves
+        from hearsay.sweeps.analysis.curves import X_COLUMNS, read_curves
         from hearsay.sweeps.analysis.curves_figure import FORMATS, SIZES_IN, caption, draw
-        from hearsay.sweeps.analysis.frames import runs_in
         from protocol.errors import BadInput, nearest
         from protocol.experiment.files.fields import all_fields
 
         form = out.suffix.lower().removeprefix(".")
         axes = [*X_COLUMNS, x] if x in all_fields() or "." in x else X_COLUMNS
-        options = ("--x", x, axes), ("--band", band, BANDS), ("--width", width, SIZES_IN)
-        for option, value, known in options:
+        for option, value, known in ("--x", x, axes), ("--width", width, SIZES_IN):
             if value not in known:
                 raise BadInput(f"{option} {value}: {nearest(value, known)}")
         if form not in FORMATS:
             raise BadInput(f"--out {out}: end its name in .pdf, .svg or .png")
-        runs = [run for folder in folders for run in runs_in(folder)]
-        found = read_curves(runs, x=x, y=y, band=band, labels=label or ())
+        found = read_curves(folders, x=x, y=y, band=band, labels=label or ())
         out.parent.mkdir(parents=True, exist_ok=True)
         draw(found, out, width=width, log_x=log_x)
         typer.echo(f"{out}: {caption(found)}")

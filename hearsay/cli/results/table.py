@@ -38,6 +38,13 @@ def table(
             "They are given only if all seeds reach it (default: no target).",
         ),
     ] = None,
+    against: Annotated[
+        str,
+        typer.Option(
+            metavar="VARIANT",
+            help="Add each row's difference from this variant or row, paired by seed (default: none).",
+        ),
+    ] = "",
     out: Annotated[
         Path | None,
         typer.Option(
@@ -49,8 +56,9 @@ def table(
 ) -> None:
     """Tabulate the final results of runs and sweeps, averaged over seeds.
 
-    The rows are the curves of `hearsay plot`. Notes give the number of seeds and the tuning, and name runs
-    that failed, are missing, diverged or are invalid.
+    The rows are the curves of `hearsay plot`. Notes give the number of seeds, the tuning, and the models and
+    automatic choices that differ between rows. They name runs that failed, are missing, diverged or are
+    invalid.
 
     Example: hearsay table runs/snr --x radio.snr_db --band std --out snr.tex
     """
@@ -58,7 +66,7 @@ def table(
         from hearsay.sweeps.analysis.means import read_means
         from hearsay.sweeps.analysis.table_formats import as_text, write_table
 
-        means = read_means(folders, x=x, y=y, band=band, labels=label or (), target=target)
+        means = read_means(folders, x=x, y=y, band=band, labels=label or (), target=target, against=against)
         if out is None:
             typer.echo(as_text(means), nl=False)
         else:

@@ -1,8 +1,8 @@
 """Curves over several runs: for each condition the mean over its seeds, with a band."""
 
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
@@ -15,13 +15,23 @@ from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Thinned
 from coordinator.results.summary.summary import Summary
 from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve, mean_per_evaluation
-from hearsay.sweeps.analysis.grouping import group_runs
-from hearsay.sweeps.analysis.labels import Renames, label_groups
-from hearsay.sweeps.analysis.notes import fault_notes, faults_of, run_notes, sweep_notes
+from hearsay.sweeps.analysis.frames import runs_in
+from hearsay.sweeps.analysis.grouping import colour_numbers, group_runs
+from hearsay.sweeps.analysis.labels import Renames, label_groups, renamed
+from hearsay.sweeps.analysis.notes import (
+    by_curves,
+    choice_notes,
+    fault_notes,
+    faults_of,
+    run_notes,
+    scored_model,
+    sweep_notes,
+)
 from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs
 from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput, nearest
+from protocol.experiment.files.variants import KEY as VARIANT
 from protocol.radio.analog_values import ERRORS
 from protocol.wire.messages.from_device import Report
 
@@ -65,10 +75,14 @@ class Curves:
     """The names of the runs that have each kind of fault."""
     rows: Sequence[tuple[str, Sequence[Seed]]] = ()
     """The label and the seeds of each curve, even of one without any run."""
-    is_metric: bool = True
-    """Whether y is a metric of the task."""
     result: str = _AT_END
     """What stands for a whole run, where each gives one point."""
+    models: Sequence[tuple[str, str]] = ()
+    """If y is a metric: for each run, its variant or else its label, and the model to which y belongs."""
+    target_models: Sequence[tuple[str, str]] = ()
+    """The same for the score that counts for a target."""
+    colours: Mapping[str, int] = field(default_factory=dict)
+    """The number of each curve's colour, by label."""
 
 
 def read_curves(
@@ -82,22 +96,27 @@ def read_curves(
     band: one of BANDS. Except with "device", a metric is that of the averaged model in runs that have it.
     names: the variant of each run; by default, labels follow from the settings.
     """
+    if band not in BANDS:
+        raise BadInput(f"--band {band}: {nearest(band, BANDS)}")
     of_devices = band == "device" or y == "score_mean"
     y = {"consensus": CONSENSUS, "score_mean": ""}.get(y, y)
     if band == "device" and y == CONSENSUS:
         raise BadInput("--band device: all devices share one consensus distance; use --band seed")
-    runs = read_study_runs(folders, names)
+    runs = read_study_runs([run for folder in folders for run in runs_in(folder)], names)
     if x and x not in X_COLUMNS:
         _check_setting(runs, x)
     groups = group_runs(runs, x)
     title, texts, unnamed = label_groups(groups, labels)
     errors = {CONSENSUS, *ERRORS}
     columns = set[str]()
-    metrics = set[str]()
+    models = []
+    target_models = []
+    named_runs = []
     result = _AT_END
     rows = []
     for name, group in zip(texts, groups, strict=True):
         seeds = []
+        variant = renamed(str(group.axes[VARIANT]), labels) if VARIANT in group.axes else name
         repeats = Counter((run.value(x), run.value(SEED)) for run in group.runs if run.settings)
         for run in group.runs:
             if not run.settings:
@@ -110,7 +129,11 @@ def read_curves(
                 errors |= {frames.metric_column(score.name), MEAN_MODEL + score.name}
             shown = y if of_devices else _progress_column(log, y)
             columns.add(shown)
-            metrics.update(map(frames.metric_column, (score.name, *log.metrics)))
+            if y in map(frames.metric_column, (score.name, *log.metrics)) or y.startswith(MEAN_MODEL):
+                models.append((variant, scored_model(run, shown)))
+            progress = _progress_column(log, frames.metric_column(score.name))
+            target_models.append((variant, scored_model(run, progress)))
+            named_runs.append((variant, run))
             stored = _stored_results(run.summary).get(shown)
             if y in TOTALS and (y in X_COLUMNS or y not in frames.rounds(log)):  # unless a component logs it
                 trace = _total(run, x, y, band)
@@ -128,16 +151,16 @@ def read_curves(
     traces = [(name, [seed.trace for seed in seeds if seed.trace]) for name, seeds in rows]
     curves = [_curve(name, found, x, band) for name, found in traces if found]
     notes = [*sweep_notes(runs), *run_notes(runs)]
-    if len(columns) > 1:
-        notes.append(
-            'runs with training.evaluate = "mean" show the averaged model, others the mean over devices'
-        )
+    if len({model for _, model in models}) > 1:
+        notes.append(f"scores are those of {by_curves(models)}")
+    notes += choice_notes(named_runs)
     if unnamed and not names:
         notes.append(f"curves also differ in {', '.join(unnamed)}")
     faults = fault_notes([(seed.run, seed.faults) for _, seeds in rows for seed in seeds])
     is_error = y in errors or y.endswith("loss")
+    colours = colour_numbers(groups, texts)
     return Curves(
-        x, y, band, title, is_error, curves, notes, faults, rows, is_metric=y in metrics, result=result
+        x, y, band, title, is_error, curves, notes, faults, rows, result, models, target_models, colours
     )
 
 

@@ -67,11 +67,6 @@ def paper_style() -> Iterator[None]:
 @paper_style()
 def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     """Draw curves into a file of one of FORMATS; raises BadInput and RunError."""
-    if len(found.curves) > MAX_CURVES:
-        raise BadInput(
-            f"{len(found.curves)} curves; at most {MAX_CURVES} can be distinguished, so name fewer runs, "
-            f"as in SWEEP/points/graph.kind=ring*"
-        )
     wide_in, high_in = SIZES_IN[width]
     high_in *= max(1, len(found.curves) / len(COLOURS))  # more curves need more room between them
     figure = Figure(figsize=(wide_in, high_in), dpi=300, layout="constrained")
@@ -81,12 +76,30 @@ def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     if log_x:
         axes.set_xscale("log")
         axes.xaxis.set_major_formatter("{x:g}")
-    x_label = X_LABELS[found.x] if found.x in X_COLUMNS else heading(title_of(found.x))
-    axes.set_xlabel(x_label, parse_math=False)
-    axes.set_ylabel(column_heading(found.y, is_metric=found.is_metric), parse_math=False)
     if any(curve.label for curve in found.curves):
         _add_legend(figure, axes, found)
     save_whole(figure, path)
+
+
+def draw_on(axes: Axes | None, found: Curves) -> Axes:
+    """Draw curves with a legend on a user's axes, or on those of a new figure; raises BadInput."""
+    if axes is None:
+        from matplotlib import pyplot  # chooses a backend, which the style would undo in a notebook
+
+        figure = pyplot.figure(figsize=SIZES_IN["column"], layout="constrained")
+        with paper_style():
+            axes = draw_on(figure.subplots(), found)
+            _scale(axes, found)
+        return axes
+    _draw_curves(axes, found)
+    if any(curve.label for curve in found.curves):
+        axes.legend(title=_as_text(heading(found.title)), frameon=False, handlelength=2.8)
+    return axes
+
+
+def _as_text(text: str) -> str:
+    """Return a text in which matplotlib finds no mathematics, though the user may later set some."""
+    return text.replace("$", r"\$")
 
 
 def caption(found: Curves) -> str:
@@ -119,9 +132,24 @@ def _averaging_notes(curves: Sequence[SeedCurve]) -> list[str]:
 
 
 def _draw_curves(axes: Axes, found: Curves) -> None:
-    """Draw means as lines with a few markers, and bands."""
-    for number, curve in enumerate(found.curves):
-        colour = COLOURS[number % len(COLOURS)]
+    """Draw means as lines with a few markers, and bands; label both axes. Raises BadInput."""
+    if len(found.curves) > MAX_CURVES:
+        raise BadInput(
+            f"{len(found.curves)} curves; at most {MAX_CURVES} can be distinguished, so name fewer runs, "
+            f"as in SWEEP/points/graph.kind=ring*"
+        )
+    if not any(np.isfinite(curve.mean).any() for curve in found.curves):
+        raise BadInput(f"--y {found.y}: every point has a run that diverged; try --x round, or another --y")
+    axes.set_xlabel(_as_text(X_LABELS[found.x] if found.x in X_COLUMNS else heading(title_of(found.x))))
+    axes.set_ylabel(_as_text(column_heading(found.y, is_metric=bool(found.models))))
+    if found.x == "round":
+        axes.xaxis.set_major_locator(MaxNLocator(integer=True, min_n_ticks=1))
+    earlier = Counter[int]()
+    for place, curve in enumerate(found.curves):
+        first = found.colours.get(curve.label, place)
+        colour = COLOURS[first % len(COLOURS)]
+        number = first + earlier[first]  # curves of one variant differ in dashes and markers
+        earlier[first] += 1
         axes.plot(
             curve.x,
             curve.mean,
@@ -132,6 +160,7 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
             markersize=3.2,
             markevery=(0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None,
             zorder=3,
+            label=_as_text(curve.label),
         )
         axes.fill_between(curve.x, curve.low, curve.high, color=colour, alpha=0.18, linewidth=0)
         has_band = np.pad(np.isfinite(curve.low), 1)
@@ -143,12 +172,8 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
 def _scale(axes: Axes, found: Curves) -> None:
     """Fit the axes: errors that span a wide range have a log scale, and shares end near 0 and 1."""
     axes.margins(x=0.02)
-    if found.x == "round":
-        axes.xaxis.set_major_locator(MaxNLocator(integer=True, min_n_ticks=1))
     means = np.concatenate([curve.mean for curve in found.curves])
     means = means[np.isfinite(means)]
-    if not means.size:
-        raise BadInput(f"--y {found.y}: every point has a run that diverged; try --x round, or another --y")
     if found.is_error and means.max() > 0:
         least = 0.7 * means[means > 0].min()  # bands that end at or below 0 need no space
         axes.set_ylim(bottom=max(axes.get_ylim()[0], least))

@@ -9,6 +9,7 @@ from hearsay.sweeps.analysis.frames import Cell
 from hearsay.sweeps.analysis.study_runs import StudyRun
 from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.record import flat_table
+from protocol.experiment.files.variants import KEY as VARIANT
 
 PLACEMENT = "resources.devices_per_process"
 """A setting that changes nothing but the wall-clock time."""
@@ -52,6 +53,25 @@ def group_runs(runs: Sequence[StudyRun], x: str) -> list[Group]:
         # A point without a run is named with the curve to which the sweep's record belongs.
         own[0].runs.extend(run for run in line if not run.settings)
     return groups
+
+
+def colour_numbers(groups: Sequence[Group], labels: Sequence[str]) -> dict[str, int]:
+    """Return the number of each curve's colour, by label; it follows the order of the whole sweep.
+
+    A variant thus has one colour in all figures. Without variants, so has each value of the axes that differ.
+    """
+    records = {run.source: run.record for group in groups for run in group.runs if run.record}
+    points = [point.settings for record in records.values() for point in record.points]
+    keys = varying(group.axes for group in groups) or list(groups[0].axes)
+    if VARIANT in varying(points) or not keys:
+        keys = [VARIANT]
+    own = {
+        name: tuple(group.axes.get(key, name) for key in keys)
+        for name, group in zip(labels, groups, strict=True)
+    }
+    swept = [tuple(point[key] for key in keys) for point in points if point.keys() >= set(keys)]
+    order = list(dict.fromkeys([*swept, *own.values()]))
+    return {name: order.index(values) for name, values in own.items()}
 
 
 def varying(tables: Iterable[Mapping[str, object]]) -> list[str]:

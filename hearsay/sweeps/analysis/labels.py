@@ -30,7 +30,7 @@ def label_groups(groups: Sequence[Group], renames: Renames) -> tuple[str, list[s
         for group, own in zip(groups, values, strict=True):
             own.setdefault(VARIANT, group.runs[0].source.resolve().name)
     elif all(len(own) == 1 for own in names) and 1 < len(set().union(*names)) == len(groups):
-        return "", _renamed([[*own] for own in names], renames), []
+        return "", _joined([[*own] for own in names], renames), []
     for key in (*swept, *settings):
         if _count(values, [*keys, key]) > _count(values, keys):
             keys.append(key)
@@ -45,7 +45,7 @@ def label_groups(groups: Sequence[Group], renames: Renames) -> tuple[str, list[s
     if VARIANT in keys and all(run.is_recorded and run.source == runs[0].source for run in runs):
         settings = []  # the variants of one study are meant to differ
     unnamed = [key for key in (*settings, *varying(run.files for run in runs)) if key not in keys]
-    return "" if keys == [VARIANT] else ", ".join(map(title_of, keys)), _renamed(parts, renames), unnamed
+    return "" if keys == [VARIANT] else ", ".join(map(title_of, keys)), _joined(parts, renames), unnamed
 
 
 def _count(tables: Sequence[Mapping[str, Cell]], keys: Sequence[str]) -> int:
@@ -64,11 +64,21 @@ def _text(key: str, value: Cell) -> str:
     return str(value) if key == VARIANT else label(value).replace("_", " ")
 
 
-def _renamed(parts: Sequence[Sequence[str]], renames: Renames) -> list[str]:
+def renamed(name: str, renames: Renames) -> str:
+    """Return what the user has chosen to call a variant or a curve."""
+    new = [text.removeprefix(f"{name}=") for text in _as_texts(renames) if text.startswith(f"{name}=")]
+    return new[-1] if new else name
+
+
+def _as_texts(renames: Renames) -> Sequence[str]:
+    return [f"{old}={renames[old]}" for old in renames] if isinstance(renames, Mapping) else renames
+
+
+def _joined(parts: Sequence[Sequence[str]], renames: Renames) -> list[str]:
     """Join the parts of each label, and replace whole labels or their first parts, such as variants."""
     known = dict.fromkeys(text for own in parts for text in (", ".join(own), *own[:1]))
     new = {}
-    for rename in [f"{old}={renames[old]}" for old in renames] if isinstance(renames, Mapping) else renames:
+    for rename in _as_texts(renames):
         # Labels may contain "=" themselves.
         old = max((text for text in known if rename.startswith(f"{text}=")), key=len, default=None)
         if old is None:

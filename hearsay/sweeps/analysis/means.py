@@ -10,8 +10,9 @@ import pandas as pd
 
 from hearsay.sweeps.analysis.bands import spread
 from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves, Seed, read_curves
-from hearsay.sweeps.analysis.frames import runs_in
-from hearsay.sweeps.analysis.labels import Renames
+from hearsay.sweeps.analysis.labels import Renames, renamed
+from hearsay.sweeps.analysis.notes import by_curves
+from hearsay.sweeps.analysis.pairs import TableCell, paired_differences
 from hearsay.sweeps.analysis.quantities import interval_note
 from hearsay.sweeps.analysis.target import check_accuracy, costs_to, parse_target
 from hearsay.sweeps.points.axes import SEED
@@ -20,6 +21,7 @@ from protocol.errors import BadInput, nearest
 
 SPREADS = {"std": "std", "seed": "half_width"}
 """For each value of `--band`, the column of the table that holds this spread."""
+DIFFERENCE = "Δ"
 
 
 @dataclass(frozen=True)
@@ -35,30 +37,49 @@ class Means:
 
 
 def read_means(
-    folders: Sequence[Path], *, x: str, y: str, band: str, labels: Renames, target: str | None
+    folders: Sequence[Path],
+    *,
+    x: str,
+    y: str,
+    band: str,
+    labels: Renames,
+    target: str | None,
+    against: str = "",
 ) -> Means:
-    """Average the final results of runs over seeds; arguments as in `read_curves`. Raises BadInput."""
+    """Average the final results of runs over seeds; arguments as in `read_curves`. Raises BadInput.
+
+    against: the variant or row from which to give differences.
+    """
     if band not in SPREADS:
         raise BadInput(f"--band {band}: {nearest(band, SPREADS)}")
     if x in X_COLUMNS:
         raise BadInput(f"--x {x}: a table has final results; name a setting, or use --target for costs")
     score = parse_target(target)
-    runs = [run for folder in folders for run in runs_in(folder)]
-    found = read_curves(runs, x=x, y=y, band=band, labels=labels)
+    found = read_curves(folders, x=x, y=y, band=band, labels=labels)
     summaries = [seed.run.summary for _, seeds in found.rows for seed in seeds]
     check_accuracy(score, has_accuracy={one.score.name for one in summaries if one} == {"accuracy"})
-    rows = []
+    cells = []
     for name, seeds in found.rows:
         axes = {key: value for seed in seeds for key, value in seed.run.axes.items() if key != SEED}
         places = {seed.run.value(x) for seed in seeds}
         for place in sorted(one for one in places if isinstance(one, int | float)) if x else [None]:
-            cell = [seed for seed in seeds if seed.run.value(x) == place]
-            where = {"curve": name, **axes, **({x: place} if x else {})}
-            rows.append(where | {"metric": found.y} | _cell(cell, score))
-    frame = pd.DataFrame(rows)
+            own = [seed for seed in seeds if seed.run.value(x) == place]
+            cells.append(TableCell(name, {} if place is None else {x: place}, axes, own))
+    frame = pd.DataFrame(
+        {"curve": cell.curve, **cell.axes, **cell.place, "metric": found.y, **_cell(cell.seeds, score)}
+        for cell in cells
+    )
     notes = [interval_note(frame["num_seeds"], band), found.result]
+    if against:
+        pairs = paired_differences(cells, against)
+        frame = frame.join(pd.DataFrame(_statistics(one, "difference", "difference_") for one in pairs))
+        frame["num_pairs"] = list(map(len, pairs))
+        shown = renamed(against, labels)
+        notes.append(f"{DIFFERENCE} is the difference from {shown}, paired by seed")
     if score is not None:
         notes.append(f"costs until the score first reaches {score:g} are given only if all seeds reach it")
+        if found.target_models != found.models:
+            notes.append(f"the target applies to {by_curves(found.target_models)}")
     return Means(frame, found, score, [*notes, *found.notes])
 
 

@@ -3,7 +3,8 @@
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from coordinator.results.history.history import History
+from coordinator.results.history.history import MEAN_MODEL, History
+from coordinator.results.summary.differences import shown
 from hearsay.sweeps.analysis.study_runs import StudyRun
 from hearsay.sweeps.points.grid import describe
 from hearsay.sweeps.tuning import tuning_caption
@@ -35,6 +36,43 @@ def fault_notes(runs: Sequence[tuple[StudyRun, Sequence[str]]]) -> list[str]:
         for fault in faults:
             titles[fault].append(f"[{' '.join([*words, describe(run.axes)]).strip()}]")
     return [f"{fault}: {first_few(named, 10)}" for fault, named in titles.items()]
+
+
+def scored_model(run: StudyRun, column: str) -> str:
+    """Return the model to which a metric in this column of `rounds` belongs."""
+    if column.startswith(MEAN_MODEL):
+        return "the averaged model"
+    has_server = run.value("aggregation.kind") == "server" and run.value("aggregation.clusters") == 1
+    is_personal = run.value("model.local") not in (None, "[]")
+    if has_server and not is_personal:
+        return "the server's model as received"  # a lossy downlink may change it
+    return "the devices' own models"
+
+
+def by_curves(values: Iterable[tuple[str, str]]) -> str:
+    """Return each value with the curves that have it, unless all do; values: pairs of name and value."""
+    labels = defaultdict[str, list[str]](list)
+    for name, value in dict.fromkeys(values):
+        labels[value].append(name)
+    if len(labels) == 1:
+        return next(iter(labels))
+    return first_few([f"{value} ({'; '.join(named)})" for value, named in labels.items()], 10)
+
+
+def choice_notes(runs: Iterable[tuple[str, StudyRun]]) -> list[str]:
+    """Return a note for each automatic choice that differs between variants; each run comes with its name."""
+    choices = defaultdict[str, dict[str, set[str]]](dict)
+    for name, run in runs:
+        for key, value in run.choices.items():
+            choices[key].setdefault(name, set()).add(shown(value))
+    notes = []
+    for key, by_curve in sorted(choices.items()):
+        values = [
+            (name, " or ".join(sorted(own)) if len(own) < 4 else "varying") for name, own in by_curve.items()
+        ]
+        if len({value for _, value in values}) > 1:
+            notes.append(f"{key} is {by_curves(values)}")
+    return notes
 
 
 def sweep_notes(runs: Iterable[StudyRun]) -> list[str]:

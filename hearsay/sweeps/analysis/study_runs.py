@@ -15,6 +15,7 @@ from coordinator.launch.scripts import user_script
 from coordinator.launch.scripts.launcher import OUTPUTS
 from coordinator.results.folder.run_folder import COMPARE, COPIES, has_run
 from coordinator.results.outcome import read_summary
+from coordinator.results.summary.choices import Choices
 from coordinator.results.summary.summary import Summary
 from hearsay.sweeps.analysis.frames import Cell, run_settings, to_cell
 from hearsay.sweeps.points.folder import RECORD, read_record
@@ -61,6 +62,12 @@ class StudyRun:
         """The value of each tuned setting; a run does not store presets such as `method`."""
         chosen = self.point.tuned if self.point else {}
         return {key: self.settings.get(key, value) for key, value in chosen.items()}
+
+    @property
+    def choices(self) -> Choices:
+        """Its automatic choices; of a point, those that differ in its sweep without being swept or tuned."""
+        chosen = self.point.choices if self.point else self.summary.choices if self.summary else {}
+        return {key: value for key, value in chosen.items() if key not in (*self.axes, *self.tuned)}
 
     def value(self, key: str) -> Cell:
         """Return its value of a setting; None if it has none."""

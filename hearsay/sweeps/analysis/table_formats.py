@@ -2,7 +2,7 @@
 
 import re
 import textwrap
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from pylatexenc.latexencode import unicode_to_latex
@@ -31,8 +31,11 @@ def as_text(means: Means) -> str:
     return "\n".join([table.caption, "", *span, head, "-" * (sum(widths) - GAP), *body, "", *notes, ""])
 
 
-def as_latex(means: Means) -> str:
-    """Return a LaTeX `table` with caption and notes, or a `table*` if it is too wide for one text column."""
+def as_latex(means: Means, name: str) -> str:
+    """Return a LaTeX `table` with caption and notes, or a `table*` if it is too wide for one text column.
+
+    Its label is `tab:` and the name.
+    """
     table = lay_out(means)
     head, *body = table.rows
     width = sum(max(map(len, column)) + GAP for column in zip(*table.rows, strict=True))
@@ -42,10 +45,12 @@ def as_latex(means: Means) -> str:
         rf"\cmidrule(lr){{{len(table.left) + 1}-{len(head)}}}",
     ]
     lines = [
-        r"% Needs \usepackage{booktabs}.",
+        r"% Needs \usepackage{booktabs}. With graphicx, a table that is too wide shrinks to fit.",
         rf"\begin{{{environment}}}[t]",
         rf"\caption{{{_escape(table.caption)}}}",
+        rf"\label{{tab:{re.sub(r'[^A-Za-z0-9_.-]+', '-', name)}}}",
         r"\centering\footnotesize\setlength{\tabcolsep}{4pt}",
+        r"\sbox0{%",
         rf"\begin{{tabular}}{{@{{}}l{'c' * (len(head) - 1)}@{{}}}}",
         r"\toprule",
         *(span if table.right else ()),
@@ -53,7 +58,9 @@ def as_latex(means: Means) -> str:
         r"\midrule",
         *(_row([_escape(name), *map(_number, numbers)]) for name, *numbers in body),
         r"\bottomrule",
-        r"\end{tabular}\par\smallskip",
+        r"\end{tabular}}%",
+        r"\ifdim\wd0>\linewidth\ifdefined\resizebox\sbox0{\resizebox{\linewidth}{!}{\usebox0}}\fi\fi",
+        r"\usebox0\par\smallskip",
         rf"\parbox{{\linewidth}}{{\scriptsize\centering {_escape(table.notes)}}}",
         rf"\end{{{environment}}}",
     ]
@@ -81,12 +88,16 @@ def _row(cells: Iterable[str]) -> str:
 
 def write_table(means: Means, path: Path) -> None:
     """Write the table in the format that the suffix of a file names; raises BadInput."""
-    formats = {".csv": lambda _: as_cells(means.frame).to_csv(index=False), ".tex": as_latex, ".txt": as_text}
+    formats: dict[str, Callable[[], str]] = {
+        ".csv": lambda: as_cells(means.frame).to_csv(index=False),
+        ".tex": lambda: as_latex(means, path.stem),
+        ".txt": lambda: as_text(means),
+    }
     if path.suffix.lower() not in formats:
         raise BadInput(f"--out {path}: end its name in .csv, .tex or .txt")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         with atomic_file(path) as draft:
-            draft.write_text(formats[path.suffix.lower()](means), encoding="utf-8")
+            draft.write_text(formats[path.suffix.lower()](), encoding="utf-8")
     except OSError as error:
         raise BadInput(f"--out {path}: cannot be written ({error.strerror})") from error

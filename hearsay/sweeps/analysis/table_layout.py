@@ -6,8 +6,9 @@ from math import isfinite
 
 import pandas as pd
 
+from hearsay.sweeps.analysis.curves import Curves
 from hearsay.sweeps.analysis.headings import column_heading, heading
-from hearsay.sweeps.analysis.means import SPREADS, Means
+from hearsay.sweeps.analysis.means import DIFFERENCE, SPREADS, Means
 from hearsay.sweeps.points.grid import label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
 from protocol.experiment.files.explain import title_of
@@ -19,6 +20,12 @@ COSTS = {
     "air_s": "Time (s)",
     "joules": "Energy (J)",
 }
+COUNTS = {
+    "Seeds": "",
+    "Candidates": "candidates in each row: {}",
+    "Reached": "seeds that reach the score in each row: {}",
+}
+"""Columns that a table with a target omits if they are constant, and the note that replaces each."""
 EMPTY = "\N{EN DASH}"
 MARK = "†"
 
@@ -43,11 +50,17 @@ class Layout:
 def lay_out(means: Means) -> Layout:
     """Return a table with a column for each value of x; with a target, each value has a row instead."""
     found = means.curves
-    quantity = column_heading(found.y, is_metric=found.is_metric)
+    quantity = column_heading(found.y, is_metric=bool(found.models))
     setting = heading(title_of(found.x))
     is_wide = bool(found.x) and means.target is None
     shows_seeds = is_wide and means.frame["num_seeds"].nunique() > 1
-    cells = means.frame.assign(result=_results(means, shows_seeds=shows_seeds))
+    cells = means.frame.assign(result=_results(means.frame, found, shows_seeds=shows_seeds))
+    if "num_pairs" in cells:
+        lacks_pairs = any((cells["num_pairs"] > 0) & (cells["num_pairs"] != cells["num_seeds"]))
+        differences = _differences(cells, found, shows_seeds=shows_seeds or lacks_pairs)
+        cells[DIFFERENCE] = differences["result"]
+        shows_seeds |= lacks_pairs
+        cells = pd.concat([cells, differences]) if is_wide else cells.fillna({DIFFERENCE: EMPTY})
     rows = [row for _, row in cells.groupby("curve" if is_wide else cells.index, sort=False)]
     name = heading(found.title) or ("Method" if "variant" in cells else "Runs")
     left = {name: [row["curve"].iloc[0] or "all" for row in rows]}
@@ -60,20 +73,34 @@ def lay_out(means: Means) -> Layout:
     else:
         left |= {setting: list(map(label, cells[found.x]))} if found.x else {}
         left |= {"Seeds": list(map(str, cells["num_seeds"])), quantity: list(cells["result"])}
+        left |= {DIFFERENCE: list(cells[DIFFERENCE])} if "num_pairs" in cells else {}
         right = {} if means.target is None else _costs(cells, SPREADS[found.band])
     notes = [*means.notes, *["the number of seeds is in parentheses"] * shows_seeds]
-    text = "; ".join([*notes, *(f"{MARK} {fault}" for fault in found.faults)])
+    for head, meaning in COUNTS.items() if means.target is not None else ():
+        columns = left if head in left else right
+        if len(set(columns.get(head, ()))) == 1 and len(right) > 1:
+            notes.append(meaning.format(columns.pop(head)[0]))
+    text = "; ".join([*filter(None, notes), *(f"{MARK} {fault}" for fault in found.faults)])
     caption = f"{quantity} versus {setting if setting[:2].isupper() else title_of(found.x)}"
     span = setting if means.target is None else f"To a score of {means.target:g}"
     return Layout(caption if found.x else quantity, left, right, span, f"{text[0].upper()}{text[1:]}.")
 
 
-def _results(means: Means, *, shows_seeds: bool) -> list[str]:
+def _differences(cells: pd.DataFrame, found: Curves, *, shows_seeds: bool) -> pd.DataFrame:
+    """Return the cells that have a baseline, with their signed differences as results."""
+    spread = SPREADS[found.band]
+    paired = cells[cells["num_pairs"] > 0].copy()
+    paired[["mean", spread, "num_seeds"]] = paired[["difference", f"difference_{spread}", "num_pairs"]]
+    texts = zip(_results(paired, found, shows_seeds=shows_seeds), paired["mean"] > 0, strict=True)
+    results = ["+" * is_positive + text for text, is_positive in texts]
+    return paired.assign(curve=f"{DIFFERENCE} " + paired["curve"], result=results)
+
+
+def _results(frame: pd.DataFrame, found: Curves, *, shows_seeds: bool) -> list[str]:
     """Return each mean with its spread, and with a mark if one of its runs has a fault."""
-    frame = means.frame
-    spreads = frame[SPREADS[means.curves.band]]
+    spreads = frame[SPREADS[found.band]]
     texts = _numbers(frame["mean"], spreads)
-    if means.curves.y.endswith("accuracy"):  # common decimals are easier to compare
+    if found.y.endswith("accuracy"):  # common decimals are easier to compare
         decimals = 4 if spreads.between(1e-9, 1e-3).any() else 3
         pairs = zip(frame["mean"], spreads, strict=True)
         texts = [" ± ".join(f"{one:.{decimals}f}" for one in pair if isfinite(one)) for pair in pairs]
@@ -90,7 +117,8 @@ def _costs(cells: pd.DataFrame, spread: str) -> dict[str, list[str]]:
     for name, head in COSTS.items():
         cost = f"{name}_to_target"
         unit = 1e6 if name.endswith("bytes") else 1
-        if cells[cost].notna().any():
+        has_radio = name == "bytes" and cells["tx_bytes_to_target"].count() == cells[cost].count()
+        if cells[cost].notna().any() and not has_radio:
             columns[head] = _numbers(cells[cost] / unit, cells[f"{cost}_{spread}"] / unit)
     return columns
 

@@ -109,7 +109,7 @@ def test_missing_values_are_refused(write, tmp_path):
         (simulated, "round", "consensus", "seed", "no finite value"),
         (simulated, "round", "consensus", "device", "use --band seed"),
         (wall, "joules", "loss", "seed", "use --x round or --x wall_s"),
-        (tmp_path, "round", "loss", "seed", "not the folder of a run or a sweep"),
+        (tmp_path / "absent", "round", "loss", "seed", "not the folder of a run or a sweep"),
     ):
         with pytest.raises(BadInput, match=error):
             read_curves([folder], x=x, y=y, band=band)

@@ -8,6 +8,7 @@ from contextlib import chdir
 import numpy as np
 import pandas as pd
 import pytest
+from matplotlib import pyplot
 
 import hearsay
 from hearsay.sweeps.analysis.curves import read_curves
@@ -106,12 +107,40 @@ def test_table_equals_a_calculation_from_the_export(sweep):
     assert "write 0.9 for 90 %" in invoke("table", sweep, "--target", 90).stderr
 
 
+@pytest.mark.parametrize("x", [X, ""])
+def test_differences_and_totals_equal_a_calculation_from_the_export(sweep, x):
+    devices = hearsay.load_sweep(sweep).devices
+    joules = devices.groupby(["variant", X, "seed"])["joules_tx"].sum()
+    expected = (joules["Ours"] - joules["Plain"]).groupby(X).mean()
+    frame = hearsay.table(sweep, x=x, y="joules_tx", against="Plain", labels={"Plain": "Ideal"})
+    assert frame["difference"].dropna().tolist() == pytest.approx(expected.tolist())
+    assert frame["num_pairs"].tolist() == [2, 2, 0, 0]
+    assert "Δ is the difference from Ideal, paired by seed" in frame.attrs["notes"]
+    with pytest.raises(hearsay.BadInput, match="a run has one such total"):
+        hearsay.plot(sweep, y="joules")
+
+
+def test_variant_keeps_its_colour(sweep):
+    def styles(*folders, x):
+        lines = hearsay.plot(*folders, x=x).lines
+        pyplot.close()
+        return [(line.get_color(), line.get_marker()) for line in lines]
+
+    ours, plain = styles(sweep, x=X)
+    assert ours[0] != plain[0]
+    assert styles(*points(sweep, "Plain"), x=X) == [plain]
+    assert styles(*points(sweep, "Plain", 25), *points(sweep, "Ours", 25), x="round") == [plain, ours]
+    over_rounds = styles(sweep, x="round")
+    assert [colour for colour, _ in over_rounds] == [ours[0]] * 2 + [plain[0]] * 2
+    assert len(set(over_rounds)) == 4
+
+
 @pytest.mark.parametrize("x", [X, "round", "air_s", "joules", "bytes", "wall_s"])
 def test_sweep_is_plotted_over_every_axis(sweep, tmp_path, x):
     result = invoke("plot", sweep, "--x", x, "--label", "Ours=Proposed", "--out", tmp_path / "f.svg")
     assert (
-        f"tuned by the validation loss on 3 other seeds; {X} has no effect on variant=Plain\n"
-        in result.stdout
+        f"tuned by the validation loss on 3 other seeds; {X} has no effect on variant=Plain; "
+        "aggregation.correction is none (Proposed), exact_diffusion (Plain)\n" in result.stdout
     )
     labels = re.findall(r"<!-- ((?:Proposed|Plain).*) -->", (tmp_path / "f.svg").read_text())
     assert labels == (

@@ -5,6 +5,8 @@ import subprocess
 
 import pandas as pd
 import pytest
+from matplotlib.figure import Figure
+from scipy import stats
 
 import hearsay
 from coordinator.results.log.event_log import EventLog
@@ -93,10 +95,80 @@ def test_costs_need_all_seeds_to_reach_the_target(runs):
     assert costs.loc[1].isna().all()
     assert costs.loc[2].tolist() == [1.5, 450, 1.5, 4.5]
     text = succeed("table", runs, "--x", "radio.snr_db", "--target", "0.45", "--band", "std")
-    assert (
-        "ring 10 2 0.800 ± 0.141 2 1.50 ± 0.71 (4.5 ± 2.1)e-4 (1.80 ± 0.85)e-4 1.50 ± 0.71 4.5 ± 2.1"
-        in " ".join(text.split())
+    assert "ring 10 2 0.800 ± 0.141 2 1.50 ± 0.71 (1.80 ± 0.85)e-4 1.50 ± 0.71 4.5 ± 2.1" in " ".join(
+        text.split()
     )
+
+
+def test_target_table_omits_constant_columns_and_has_a_label(runs, tmp_path):
+    succeed("table", *runs.glob("ring-10-*"), "--target", "0.45", "--out", tmp_path / "to 45%.tex")
+    latex = (tmp_path / "to 45%.tex").read_text()
+    assert r"Runs & Test accuracy & Rounds & Radio (MB) & Time (s) & Energy (J) \\" in latex
+    assert "n = 2 seeds" in latex
+    assert "seeds that reach the score in each row: 2" in latex
+    assert r"\label{tab:to-45-}" in latex
+
+
+SCORES = {"ring": {1: 0.5, 2: 0.7, 3: 0.2, 4: 0.9}, "star": {3: 0.26, 2: 0.71, 1: 0.53, 5: 0.1}}
+
+
+@pytest.fixture
+def paired(tmp_path):
+    """Return a folder with two graphs that share three of their four seeds."""
+    for graph, scores in SCORES.items():
+        for place, (seed, score) in enumerate(scores.items()):
+            write_run(
+                tmp_path / "paired" / f"{graph}-{place}", f"seed = {seed}\ngraph.kind = '{graph}'", [score]
+            )
+    return tmp_path / "paired"
+
+
+def test_differences_are_those_of_a_paired_t_test(paired, tmp_path):
+    test = stats.ttest_rel(*([SCORES[graph][seed] for seed in (1, 2, 3)] for graph in ("star", "ring")))
+    frame = hearsay.table(paired, against="ring")
+    assert frame["num_pairs"].tolist() == [0, 3]
+    mean, half = frame.loc[1, ["difference", "difference_half_width"]]
+    assert (mean - half, mean + half) == pytest.approx(test.confidence_interval())
+    assert frame["difference_std"][1] == pytest.approx(stats.tstd([0.03, 0.01, 0.06]))
+    succeed("table", paired, "--against", "ring", "--out", tmp_path / "t.csv")
+    assert pd.read_csv(tmp_path / "t.csv")["difference"][1] == pytest.approx(0.1 / 3)
+    text = " ".join(succeed("table", paired, "--against", "ring").split())
+    assert "star 4 0.400 ± 0.433 +0.033 ± 0.063 (3)" in text
+    text = " ".join(succeed("table", paired, "--against", "star", "--x", "rounds", "--band", "std").split())
+    assert "Δ ring -0.033 ± 0.025 (3)" in text
+
+
+def test_differences_need_one_partner_for_each_seed(paired):
+    with pytest.raises(hearsay.BadInput, match="no other row has its seeds"):
+        hearsay.table(paired / "ring-3", paired / "star-3", against="ring")
+    shutil.copytree(paired / "ring-0", paired / "again")
+    with pytest.raises(hearsay.BadInput, match="several runs could be paired for one seed of 'star'"):
+        hearsay.table(paired, against="ring")
+
+
+def test_notes_name_models_that_differ(tmp_path):
+    for kind in ("gossip", "server"):
+        write_run(tmp_path / kind, f"aggregation.kind = '{kind}'", [0.5])
+    note = "scores are those of the devices' own models (gossip), the server's model as received (server)"
+    assert note in hearsay.table(tmp_path).attrs["notes"]
+    assert "model" not in str(hearsay.table(tmp_path, y="loss").attrs["notes"])
+    assert "model" not in str(hearsay.table(tmp_path / "server", target=0.1).attrs["notes"])
+
+
+def test_headings(tmp_path):
+    folder = write_run(tmp_path / "run", "budget.seconds = 5", [0.5])
+    text = succeed("table", folder, "--x", "budget.seconds", "--y", "loss")
+    assert text.startswith("Local training loss versus budget (seconds)")
+
+
+def test_plot_draws_on_axes_that_take_mathematics_and_more_curves(runs):
+    axes = Figure().subplots()
+    assert hearsay.plot(*runs.glob("ring-5-*"), axes=axes, labels={"": "$a$"}) is axes
+    hearsay.plot(*runs.glob("complete-*"), axes=axes)
+    assert axes.lines[0].get_ydata() == pytest.approx([0.1, 0.4])
+    assert axes.get_ylim()[1] > 0.95
+    assert [text.get_text() for text in axes.get_legend().get_texts()] == [r"\$a\$"]
+    assert axes.set_xlabel("$k$").get_parse_math()
 
 
 def test_band_of_the_standard_deviation(runs):
@@ -163,6 +235,8 @@ def test_names_stay_text(named, tmp_path):
         ("--band=device", "--band device"),
         ("--label=star=A", "expected OLD=NEW, with OLD one of 'complete, 10', 'complete'"),
         ("--label=ring=complete", "two curves would be called 'complete, 10'"),
+        ("--against=star", "--against star: no such variant or row"),
+        ("--y=joules_tx", "has no such total"),
         ("--target=high", "expected a score"),
         ("--out=t.xlsx", "end its name in .csv, .tex or .txt"),
     ],
@@ -181,7 +255,8 @@ def test_latex_compiles_with_booktabs(named, runs, tmp_path):
     shutil.copytree(runs / "ring-5-0", runs / "again_#1")
     succeed("table", *named, "--target", "0.1", "--out", tmp_path / "long.tex")
     succeed("table", runs, "--x", "radio.snr_db", "--out", tmp_path / "wide.tex")
-    body = r"\begin{document}Text.\input{long}\input{wide}\end{document}"
+    succeed("table", *named, "--target=0.1", "--against", NAMES[0], "--out", tmp_path / "paired.tex")
+    body = r"\begin{document}Text.\input{long}\input{wide}\input{paired}\end{document}"
     (tmp_path / "paper.tex").write_text(r"\documentclass[twocolumn]{article}\usepackage{booktabs}" + body)
     for command in (["pdflatex", "-halt-on-error", "paper"], ["pdftotext", "-layout", "paper.pdf"]):
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
