@@ -25,6 +25,7 @@ from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.host.output import is_blocked
+from protocol.host.status import own_status
 from protocol.wire.class_counts import CLASS_METRICS
 from protocol.wire.messages.from_device import Report
 
@@ -55,7 +56,8 @@ class LiveView:
         self._drawn_s = monotonic()
         self._line_before = ""
         self._pause_s = REFRESH_WALL_S if console.is_terminal else PLAIN_WALL_S
-        self._phase = f"starting {experiment.devices} devices"
+        self._phase: str | None = None
+        """None until the rounds begin."""
         self._progress = Progress(
             TextColumn("{task.description}", markup=False),
             BarColumn(),
@@ -64,7 +66,7 @@ class LiveView:
             TimeElapsedColumn() if experiment.has_script else TimeRemainingColumn(),
             console=console,
         )
-        self._task = self._progress.add_task(self._phase, total=experiment.planned_rounds)
+        self._task = self._progress.add_task(self._heading(), total=experiment.planned_rounds)
         self._live = Live(console=console, auto_refresh=False, transient=False)
         self._cell: DisplayHandle | None = None
         """Output below a notebook's cell, which is replaced by each drawing."""
@@ -76,7 +78,7 @@ class LiveView:
         if self._console.is_jupyter:
             from IPython.display import display  # only notebooks have it
 
-            self._cell = display(Text(self._phase), display_id=True)  # type: ignore[no-untyped-call]
+            self._cell = display(Text(self._heading()), display_id=True)  # type: ignore[no-untyped-call]
         self._draw()
         return self
 
@@ -121,7 +123,7 @@ class LiveView:
         completed = self._state.rounds
         if self._experiment.aggregation.num_servers and self._experiment.aggregation.participation < 1:
             completed = max(completed, self._state.devices[SERVER].round)  # idle clients may report late
-        self._progress.update(self._task, completed=completed, description=self._phase)
+        self._progress.update(self._task, completed=completed, description=self._heading())
         if self._console.is_terminal:
             self._live.update(Group(self._progress, self._table()), refresh=True)
         elif self._cell:
@@ -137,7 +139,15 @@ class LiveView:
         if not is_blocked(self._console.file):
             self._console.print(line, highlight=False, soft_wrap=True, markup=False, emoji=False)
 
+    def _heading(self) -> str:
+        """Return the phase of the run; before the rounds, how many devices are ready."""
+        if self._phase is not None:
+            return self._phase
+        return f"starting {self._experiment.devices} devices: {own_status().status.active_devices or 0} ready"
+
     def _line(self, completed: int) -> str:
+        if self._phase is None:
+            return self._heading()
         rows = self._state.devices
         sent, lost = sum(row.packets_sent for row in rows), sum(row.packets_lost for row in rows)
         share = f", packets lost {lost / sent:.1%}" if sent and self._counts_packets() else ""
