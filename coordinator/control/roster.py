@@ -123,6 +123,8 @@ class Roster:
     """When the rounds began."""
     changed: list[Member] = field(default_factory=list)
     """Devices that were lost or have returned, until the event log has it."""
+    in_containers: bool = False
+    """Whether the devices are containers on this host."""
     statistics_apart: bool = True
     """False for a run whose rounds so far have treated running statistics like parameters."""
     num_parameters: int = 0
@@ -153,7 +155,9 @@ class Roster:
             relay=self.relay,
             logged=self.resumes_at.logged,
         )
-        self._routes = RouteReport(experiment.devices, self.relay.url if self.relay else "")
+        self._routes = RouteReport(
+            experiment.devices, self.relay.url if self.relay else "", self.in_containers
+        )
         self._returns = Returns(self.run_dir, self._starts)
         self._data = DataAgreement(experiment, self.data_before)
         self._numbers = DeviceNumbers(experiment, self.run_id, self.members, self.resumes_at)

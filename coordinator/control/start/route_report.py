@@ -16,6 +16,7 @@ class RouteReport:
 
     num_devices: int
     relay: str = ""
+    in_containers: bool = False
     _routes: dict[int, Mapping[int, Route | None]] = field(default_factory=dict)
 
     def add(self, device: int, routes: Mapping[int, Route | None]) -> list[str]:
@@ -29,7 +30,8 @@ class RouteReport:
             for route in _BEST_FIRST
             if links[route]
         ]
-        lines = [f"links between hosts: {', '.join(kinds)}"] if kinds else []
+        ends = "containers" if self.in_containers else "hosts"
+        lines = [f"links between {ends}: {', '.join(kinds)}"] if kinds else []
         return lines + ([f"warning: {self._remedy()}"] if links["impossible"] else [])
 
     def _links_by_route(self) -> dict[str, list[str]]:
