@@ -1,4 +1,4 @@
-# A cluster on this machine: `docker compose up` in this folder runs the quickstart with eight devices.
+# A cluster on this machine: `docker compose up`, here or in the root, runs the quickstart with eight devices.
 #
 #   NODES=4 docker compose up                    or  docker compose up --scale node=4
 #   EXPERIMENT=fashion-mnist.toml HEARSAY_DATA=DIR docker compose up
@@ -26,7 +26,7 @@ services:
     <<: *container
     image: hearsay-coordinator
     build:
-      context: ..
+      context: ${HEARSAY_CHECKOUT:-..}
       dockerfile: docker/Dockerfile
       target: coordinator
       args: [PIP_INDEX_URL, "EXTRAS=${COORDINATOR_EXTRAS:-}"]
@@ -40,10 +40,11 @@ services:
       HEARSAY_ARGS: ${HEARSAY_ARGS:-}  # see entrypoint.py
       HEARSAY_HOLDS: /alive/coordinator
       HEARSAY_HOST_RUNS: ${HEARSAY_RUNS:-./runs}
-      HEARSAY_HOST_FOLDER: ../experiments
+      HEARSAY_HOST_DATA: ${HEARSAY_DATA:-./data}
+      HEARSAY_HOST_FOLDER: ${HEARSAY_CHECKOUT:-..}/experiments
     volumes:
       - ${HEARSAY_RUNS:-./runs}:/runs
-      - ../experiments:/experiments:ro
+      - ${HEARSAY_CHECKOUT:-..}/experiments:/experiments:ro
       - key:/key
       - alive:/alive
     networks: [air]
@@ -57,7 +58,7 @@ services:
     <<: *container
     image: hearsay-node
     build:
-      context: ..
+      context: ${HEARSAY_CHECKOUT:-..}
       dockerfile: docker/Dockerfile
       target: node
       args: [TORCH_INDEX, PIP_INDEX_URL, "EXTRAS=${NODE_EXTRAS:-}"]
@@ -71,7 +72,7 @@ services:
     volumes:
       - ${HEARSAY_RUNS:-./runs}:/runs
       - ${HEARSAY_DATA:-./data}:/data:ro
-      - ../experiments:/experiments:ro
+      - ${HEARSAY_CHECKOUT:-..}/experiments:/experiments:ro
       - key:/key:ro
       - alive:/alive:ro
       - payloads:/payloads

@@ -18,7 +18,15 @@ from coordinator.results.folder.run_folder import LOGS, SUMMARY, has_run, is_unf
 from coordinator.results.log.event_log import is_written
 from coordinator.results.summary.summary import Summary
 from hearsay.cli.html_report import write_html_report
-from hearsay.deploy.host_paths import HOST_FOLDER, HOST_MOUNTS, HOST_RUNS, HostPaths, TranslatedStream
+from hearsay.deploy.host_paths import (
+    DATA,
+    HOST_DATA,
+    HOST_FOLDER,
+    HOST_MOUNTS,
+    HOST_RUNS,
+    HostPaths,
+    TranslatedStream,
+)
 from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, require_current_file
 from hearsay.deploy.system_libraries import advice_on_library
 from protocol.errors import HearsayError
@@ -41,7 +49,9 @@ class ComposeRun:
     def open(cls, *, draws: bool, as_json: bool) -> "Iterator[ComposeRun]":
         """Show the host's paths in the context, and end it with the results."""
         mounts = json.loads(os.environ.get(HOST_MOUNTS, "{}"))
-        paths = HostPaths(os.environ[HOST_RUNS], os.environ[HOST_FOLDER], mounts)
+        paths = HostPaths(
+            os.environ[HOST_RUNS], os.environ[HOST_FOLDER], mounts, os.environ.get(HOST_DATA, DATA)
+        )
         stderr = TranslatedStream(sys.stderr, paths)
         stdout = sys.stdout if as_json else cast(TextIO, TranslatedStream(sys.stdout, paths))
         with redirect_stdout(stdout), redirect_stderr(cast(TextIO, stderr)):

@@ -7,13 +7,13 @@ from pathlib import Path
 
 from hearsay.deploy.compose_input import escaped
 from hearsay.deploy.containers import Yaml
+from hearsay.deploy.host_paths import DATA
 from hearsay.deploy.user_mounts import Mount
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import note
 from protocol.host.storage.user_folders import expand_home, user_folder
 from protocol.wire.node_calls import Survey
 
-DATA = "/data"
 _MOVED_DATA = "/caches/data"
 _HUGGING_FACE = "/caches/huggingface"
 

@@ -19,7 +19,7 @@ from coordinator.launch.scripts.gpus import gpu_settings
 from coordinator.launch.scripts.launcher import defaults_of_script
 from coordinator.launch.scripts.user_script import UserScript, require_command
 from hearsay.deploy.build_context import BuildContext
-from hearsay.deploy.caches import DATA, Caches, find_caches
+from hearsay.deploy.caches import Caches, find_caches
 from hearsay.deploy.compose_input import ComposeInput, escaped, in_container, relative_to_file
 from hearsay.deploy.containers import (
     PORT,
@@ -29,7 +29,7 @@ from hearsay.deploy.containers import (
     refuse_in_containers,
     to_yaml,
 )
-from hearsay.deploy.host_paths import HOST_FOLDER, HOST_MOUNTS, HOST_RUNS
+from hearsay.deploy.host_paths import DATA, HOST_FOLDER, HOST_MOUNTS, HOST_RUNS
 from hearsay.deploy.images import COORDINATOR, announce_builds, node_image, wants_gpus
 from hearsay.deploy.mounts import (
     PAYLOADS,

@@ -17,12 +17,15 @@ from protocol.host.storage.run_files import EXPERIMENT
 HOST_RUNS = "HEARSAY_HOST_RUNS"
 HOST_FOLDER = "HEARSAY_HOST_FOLDER"
 """These two variables name the folders of the runs and of the experiment on the host."""
+HOST_DATA = "HEARSAY_HOST_DATA"
+"""The variable that names the host's folder of data sets, in the cluster of a checkout."""
 HOST_MOUNTS = "HEARSAY_HOST_MOUNTS"
 """The environment variable that maps each mount's path in the containers to that on the host, as JSON."""
 RUNS = "/runs"
 EXPERIMENTS = "/experiments"
+DATA = "/data"
 RECENT_CHARACTERS = 4096
-_MOUNTED = re.compile(rf"(?<![\w./~-])({RUNS}|{EXPERIMENTS})(?![\w-]|\.\w)")
+_MOUNTED = re.compile(rf"(?<![\w./~-])({RUNS}|{EXPERIMENTS}|{DATA})(?![\w-]|\.\w)")
 _COMPOSE_FOLDER = "/compose" * 64
 """Stands for the folder of the Compose file, whose path is unknown; deep enough for any `..`."""
 
@@ -35,11 +38,13 @@ class HostPaths:
     experiments: str
     mounts: Mapping[str, str] = field(default_factory=dict)
     """The host's absolute path for each further mount that has another one in the containers."""
+    data: str = DATA
+    """The host's folder of data sets, for messages."""
 
     def in_text(self, text: str) -> str:
         """Return a text with the host's path in place of each path of the container."""
-        folders = {RUNS: os.path.normpath(self.runs), EXPERIMENTS: os.path.normpath(self.experiments)}
-        return _MOUNTED.sub(lambda found: folders[found[1]], text)
+        folders = {RUNS: self.runs, EXPERIMENTS: self.experiments, DATA: self.data}
+        return _MOUNTED.sub(lambda found: os.path.normpath(folders[found[1]]), text)
 
     def store_for_host(self, run_dir: Path) -> None:
         """Make the paths in the experiment of a run relative to its folder, for commands on the host.

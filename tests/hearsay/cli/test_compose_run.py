@@ -1,12 +1,13 @@
 """What a run under Compose shows last, and the report that it leaves."""
 
+import sys
 from types import SimpleNamespace
 
 import pytest
 
 from coordinator.launch.launcher import ExternalLauncher
 from hearsay.cli.compose_run import ComposeRun
-from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS
+from hearsay.deploy.host_paths import HOST_DATA, HOST_FOLDER, HOST_RUNS
 from hearsay.deploy.rendered import DEVICES
 from tests.support.rendering import experiment
 
@@ -26,6 +27,17 @@ def test_error_of_a_lost_script_comes_last(tmp_path, monkeypatch, capsys, errors
         run.launcher(ExternalLauncher(""), scripts, None).errors.extend(errors)
         run.require_success(SimpleNamespace(run_dir=str(tmp_path), devices_lost=lost))
     assert capsys.readouterr().err.splitlines()[-1:] == last
+
+
+@pytest.mark.parametrize(
+    ("variables", "shown"), [({}, "/data"), ({HOST_DATA: "./docker/data"}, "docker/data")]
+)
+def test_messages_name_the_hosts_folder_of_data_sets(monkeypatch, capsys, variables, shown):
+    for name, value in ({HOST_RUNS: "runs", HOST_FOLDER: "."} | variables).items():
+        monkeypatch.setenv(name, value)
+    with ComposeRun.open(draws=False, as_json=False):
+        sys.stderr.write("no images in /data; see /runs/a/data.json")
+    assert capsys.readouterr().err == f"no images in {shown}; see runs/a/data.json"
 
 
 @pytest.mark.processes

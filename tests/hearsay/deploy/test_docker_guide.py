@@ -56,8 +56,6 @@ def test_cluster_of_a_checkout(user):
     for name in subprocess.check_output(listed, cwd=ROOT, text=True).splitlines():
         (user.folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, user.folder / name)
-    checkout = user.folder
-    user.folder = checkout / "docker"
     write_wheels_override(user.folder / "compose.override.yaml", "coordinator", "node")
     user.own_files()
 
@@ -69,6 +67,10 @@ def test_cluster_of_a_checkout(user):
     assert (folder / "report.png").stat().st_size > 10_000
     assert user.owns(folder)
     assert "is replaced by 4" in output
+    assert "starting 4 devices: 0 ready" in output
+    assert summary["real_traffic"]["links"]
+    assert "links between containers: " in output
+    assert "between hosts" not in output
     assert "live dashboard: http://127.0.0.1:" in output
     assert last_lines(output)[-2:] == [
         f"run folder: runs/{folder.name}",
@@ -79,7 +81,7 @@ def test_cluster_of_a_checkout(user):
 
     before, _ = layers("hearsay-node")
     for name in ("README.md", "node/agent.py"):
-        with (checkout / name).open("a") as file:
+        with (user.folder / name).open("a") as file:
             file.write("# edited\n")
     user.type("docker compose build")
     after, sizes = layers("hearsay-node")

@@ -1,4 +1,4 @@
-"""docker/compose.yaml defines the same cluster as a rendered file."""
+"""docker/compose.yaml defines the same cluster as a rendered file, also when the root's file includes it."""
 
 import re
 import shlex
@@ -38,6 +38,7 @@ def test_shipped_file_equals_a_rendered_one():
     coordinator = shipped["services"]["coordinator"]
     coordinator["command"].remove("--as-many-as")
     coordinator["command"].remove("node")
+    del coordinator["environment"]["HEARSAY_HOST_DATA"]  # rendering has already looked for the data set
     del rendered["services"]["coordinator"]["environment"]["HEARSAY_RENDERED_DEVICES"]
     del rendered["services"]["node"]["deploy"]["resources"]
     del coordinator["build"], shipped["services"]["node"]["build"]
@@ -45,3 +46,22 @@ def test_shipped_file_equals_a_rendered_one():
     assert {key: shipped[key] for key in ("services", "networks", "volumes")} == {
         key: value for key, value in rendered.items() if key != "name"
     }
+
+
+def test_root_file_includes_the_same_folders():
+    """Compose resolves the included paths from the root, and the coordinator prints them as they stand."""
+    root = yaml.safe_load((ROOT / "docker-compose.yaml").read_text())
+    [included] = root["include"]
+    assert (included["path"], included["project_directory"]) == ("docker/compose.yaml", ".")
+    text = (ROOT / included["path"]).read_text()
+    variables = dict(re.findall(r"^(\w+)=(.*)", (ROOT / included["env_file"]).read_text(), re.MULTILINE))
+    from_root = re.sub(r"\$\{(\w+):-.*?\}", lambda found: variables.get(found[1], found[0]), text)
+
+    def folders(text, base):
+        paths = re.findall(r"(?<=\s)\.[\w./]*", yaml.safe_dump(cluster(text)).replace("'", " "))
+        return {(base / path).resolve() for path in paths}
+
+    common = {ROOT, ROOT / "experiments", ROOT / "docker/data"}
+    assert folders(text, ROOT / "docker") == common | {ROOT / "docker/runs"}
+    assert folders(from_root, ROOT) == common | {ROOT / "runs"}
+    assert root["name"] == cluster(text)["name"]

@@ -17,7 +17,11 @@ NOT_RUN = {
     "README.md": {
         "make demo": ["the stage `readme` of .ci/run runs it"],
         "make test": ["the stage `readme` of .ci/run runs it"],
-        "docker compose up": ["Docker", f"{DOCKER}::test_table_and_component_stop_and_resume"],
+        "docker compose up": [
+            "Docker",
+            f"{DOCKER}::test_cluster_of_a_checkout",
+            f"{DOCKER}::test_table_and_component_stop_and_resume",
+        ],
         "resources.gpus=[0, 1]": ["GPUs", f"{GPU_RUNS}::test_run_on_gpus_matches_cpu"],
     },
     "docs/bench-reference.md": {
@@ -46,7 +50,6 @@ NOT_RUN = {
         "docker build": ["Docker", BASE_IMAGE],
         "docker compose up --build": ["Docker", BASE_IMAGE],
         "--resume": ["Docker", f"{DOCKER}::test_table_and_component_stop_and_resume"],
-        "cd docker": ["Docker", f"{DOCKER}::test_cluster_of_a_checkout"],
         "NODES=4": ["Docker", f"{DOCKER}::test_cluster_of_a_checkout"],
     },
     "docs/fleet.md": {
