@@ -13,7 +13,6 @@ from coordinator.results.folder.run_folder import SUMMARY, find_run_id, store_ex
 from coordinator.results.log.event_log import edit_events, read_events
 from coordinator.results.log.events import Ended, Event, MeanEvaluated
 from coordinator.results.summary.summary import Summary
-from hearsay.sweeps.points.custom_code import find_objection
 from hearsay.sweeps.points.point import Point
 from protocol.components.loader import short
 from protocol.errors import HearsayError, RunError
@@ -21,6 +20,7 @@ from protocol.experiment.checks.changing import is_endless
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.evaluation import is_evaluated_throughout, next_evaluation
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.horizon import changes_earlier_rounds, has_special_last_round
 from protocol.host.storage.run_files import find_checkpoints
 from protocol.stored.reading import run_format, stored_experiment
@@ -61,7 +61,8 @@ def why_start_again(shorter: Point, summary: Summary) -> str:
     is_saved = all(_common_rounds(experiment) in saved.get(one, ()) for one in range(experiment.devices))
     if not is_saved or experiment.runtime.site_files == "local":
         return "their folders have no checkpoints that a longer run shares"
-    return find_objection(experiment)
+    custom = first_few(device_parts(experiment))
+    return f"checkpoints may lack the state of custom code ({custom})" if custom else ""
 
 
 def _common_rounds(shorter: Experiment) -> int:

@@ -8,61 +8,12 @@ import hearsay
 from coordinator.control.interrupt import Interrupt
 from coordinator.results.folder.run_folder import store_experiment
 from hearsay.sweeps.points import runner
-from hearsay.sweeps.points.custom_code import find_objection
 from hearsay.sweeps.points.extension import why_start_again
 from hearsay.sweeps.points.point import Point
 from hearsay.sweeps.points.ray_hosts import RayHosts
 from protocol.host.storage.run_files import checkpoint_file
 from protocol.stored.version import write_format
 from tests.support.fake_runs import summary
-
-METHOD = """\
-import hearsay
-{module}
-class Ours(hearsay.Method):
-    def __init__(self):
-        self.rate = 0.5
-        {constructor}
-    def update_(self, x, answers, step):
-        x.mul_(self.rate)
-        {update}
-    {more}
-"""
-SAVES = "def state_dict(self): ..."
-
-
-@pytest.mark.parametrize(
-    ("code", "says"),
-    [
-        ({}, ""),
-        ({"module": "RATES = [1, 2]", "update": "x += RATES[0]"}, ""),
-        ({"update": "self.bias = x"}, "Ours.bias;"),
-        ({"update": "rate = 2 * self.rate; rate += 1"}, ""),
-        ({"update": "sums = self.sums; sums[0] = x"}, "Ours.sums;"),
-        ({"update": "total = self.sums.get(0); total += x"}, "Ours.sums;"),
-        ({"update": "for one, total in zip(x, self.sums): total.add_(one)"}, "Ours.sums;"),
-        ({"update": "lerp(self.mean, x, 0.1, out=self.mean)"}, "Ours.mean;"),
-        ({"module": "from other import LAST", "update": "LAST[0] = x"}, "lack LAST;"),
-        ({"module": "import other", "update": "other.LAST[0] = x"}, "lack other.LAST;"),
-        ({"update": "rng = default_rng(step.round)"}, ""),
-        ({"update": "self.last = x", "more": SAVES}, ""),
-        ({"update": "self.last = x"}, "checkpoints may lack Ours.last;"),
-        ({"constructor": "self.sums = {}", "update": "self.sums[0].data.add_(x)"}, "Ours.sums;"),
-        ({"constructor": "self.rng = default_rng(0)"}, "Ours.rng;"),
-        ({"module": "SEEN = []", "update": "SEEN.append(x)", "more": SAVES}, "SEEN;"),
-        ({"module": "RNG = default_rng(0)", "more": SAVES}, "RNG;"),
-        ({"update": "global last", "more": SAVES}, "last;"),
-        ({"update": "Ours.calls += 1", "more": SAVES}, "Ours.calls;"),
-        ({"update": "x /= step.experiment.rounds"}, "aggregation.method reads the number of rounds"),
-    ],
-)
-def test_state_outside_checkpoints_is_found(small, code, says):
-    parts = dict.fromkeys(("module", "constructor", "update", "more"), "") | code
-    small.with_name("other.py").write_text("LAST = {}")
-    small.with_name("ours.py").write_text(METHOD.format(**parts))
-    found = find_objection(hearsay.load_experiment(small, {"aggregation.method": "ours:Ours"}))
-    assert says in found
-    assert bool(found) == bool(says)
 
 
 def stored_point(small, settings, saved_round=6):
@@ -95,11 +46,16 @@ def test_reason(small, settings, saved_round, ending, says):
     assert bool(found) == bool(says)
 
 
-def test_custom_code_and_the_release_are_reasons(small, monkeypatch):
-    code = METHOD.format(module="", constructor="", update="self.last = x", more="")
-    small.with_name("ours.py").write_text(code)
-    point = stored_point(small, {"aggregation.method": "ours:Ours"})
-    assert "checkpoints may lack Ours.last;" in why_start_again(point, summary(rounds=6))
+@pytest.mark.parametrize("key", ["aggregation.method", "model.kind", "data.kind", "task.kind", "graph.kind"])
+def test_any_code_that_devices_load_is_a_reason(small, key):
+    """Only the coordinator loads a fixed graph."""
+    small.with_name("ours.py").write_text("def part(): ...")
+    found = why_start_again(stored_point(small, {key: "ours:part"}), summary(rounds=6))
+    assert found == ("" if key == "graph.kind" else f"checkpoints may lack the state of custom code ({key})")
+
+
+def test_release_is_a_reason(small, monkeypatch):
+    point = stored_point(small, {})
     monkeypatch.setattr("hearsay.sweeps.points.extension.run_format", lambda _: 7)
     assert why_start_again(point, summary(rounds=6)) == "a release before 0.8 ran them"
 
