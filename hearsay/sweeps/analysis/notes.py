@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from coordinator.results.history.history import MEAN_MODEL, History
 from coordinator.results.summary.differences import shown
 from hearsay.sweeps.analysis.study_runs import StudyRun
+from hearsay.sweeps.holdout import HOLDOUT
 from hearsay.sweeps.points.grid import describe
 from hearsay.sweeps.tuning import tuning_caption
 from protocol.wording import first_few
@@ -82,10 +83,13 @@ def sweep_notes(runs: Iterable[StudyRun]) -> list[str]:
     return list(dict.fromkeys([*tunings, *(line for record in records for line in record.omissions)]))
 
 
-def run_notes(runs: Iterable[StudyRun]) -> list[str]:
-    """Return how many runs have ended with an earlier model, or with devices that did not learn together."""
+def run_notes(runs: Sequence[StudyRun]) -> list[str]:
+    """Return how many runs have scores that need a remark, as for an earlier model or held-out rows."""
     summaries = [run.summary for run in runs if run.summary]
     counts = {
+        "runs that are scored on held-out training rows": sum(
+            bool(run.summary and run.settings.get(HOLDOUT)) for run in runs
+        ),
         "runs that end with the model of an earlier round, which validation has chosen": sum(
             one.best_round is not None and one.best_round < one.rounds for one in summaries
         ),

@@ -91,6 +91,10 @@ def test_sweep_switches_from_the_test_set_and_equals_a_comparison(shell, small, 
     assert record(out)["points"] == [before], "the reported run is the same, and is kept"
     assert "add --tune-on holdout" in shell(*command)[2]
 
+    for folder, is_noted in ((out, False), (out / "tuning", True)):
+        caption = " ".join(shell("table", folder)[1].split())
+        assert ("scored on held-out training rows: 3 of 3" in caption) == is_noted
+
     tuning = hearsay.load_sweep(out).tuning.runs
     assert [run.experiment.data.holdout for run in tuning] == [0.15] * 3
     options = {"seeds": [1], "out": tmp_path / "compared", "progress": False}

@@ -483,6 +483,7 @@ def test_needs_are_covered():
         r"|model.(scale_labels|damp_gradients)$"  # in tests/node/validation/test_recipe.py
         r"|validation.cap_loss$"  # in tests/node/validation/test_capped_loss.py
         r"|data.(time|min_groups)$"  # in tests/node/workloads/data/test_held_out_rows.py
+        r"|data.holdout$"  # in tests/node/workloads/data/test_holdout.py
         r"|data.encoder"  # in tests/node/workloads/test_encoders.py
         r"|radio.analog.power_limit$"  # in tests/node/radio/test_paper_profile.py
         r"|training.local_wall_s$"  # in tests/node/learning/test_step_timer.py
