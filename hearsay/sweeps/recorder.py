@@ -21,6 +21,7 @@ MAX_POINTS_WITHOUT_PAUSE = 16
 PAUSE_FACTOR = 50
 """The pause after writing a larger record, in units of the CPU time that this took. Writing takes longer with
 more points, so its share of the time stays the same."""
+NO_NEW_POINT = "no new point has finished, so the folder keeps its earlier results"
 
 
 @dataclass(frozen=True)
@@ -34,7 +35,10 @@ class SweepResult:
 
 
 class Recorder:
-    """Collects the results of a sweep's runs, and rewrites its `sweep.json` as they arrive."""
+    """Collects the results of a sweep's runs, and rewrites its `sweep.json` as they arrive.
+
+    An earlier record stays until there is a new result, so that a stopped attempt hides nothing.
+    """
 
     def __init__(
         self,
@@ -62,7 +66,7 @@ class Recorder:
         self._is_current = True
         self._next_write_s = 0.0
         self.first_record = self._write(self.planned)
-        """The content of `sweep.json` before any point has run."""
+        """The record before any point has run."""
 
     def add(self, number: int, result: Result) -> None:
         """Store the result of the point with this index in the grid, for the next `sweep.json`."""
@@ -80,6 +84,8 @@ class Recorder:
     def finish(self) -> SweepResult:
         """Write the final record and the figure; raises RunError."""
         record = self._write(find_differences(with_results(self._compared, self._results)))
+        if self._folder.would_hide_results(record):
+            return SweepResult(record, self._folder.path, NO_NEW_POINT)
         return SweepResult(record, self._folder.path, _draw(record, self._folder.path / PICTURE))
 
     def _write(self, differences: Differences) -> SweepRecord:
@@ -90,7 +96,8 @@ class Recorder:
         if record.tuning:
             tuning = record.tuning.model_copy(update={"num_failed": self._num_failed_tuning})
             record = record.model_copy(update={"tuning": tuning})
-        self._folder.write(record)
+        if not self._folder.would_hide_results(record):
+            self._folder.write(record)
         if len(self._grid.points) > MAX_POINTS_WITHOUT_PAUSE:
             self._next_write_s = monotonic() + PAUSE_FACTOR * (thread_time() - began_s)
         return record

@@ -31,30 +31,12 @@ ENDINGS = [
     {"validation.fraction": 0.2, "validation.verdict": True, "validation.patience_rounds": 2},
 ]
 """Settings that treat the last round specially."""
-METHOD = """\
-import hearsay
-
-
-class Ours(hearsay.Method):
-    velocity = 0
-
-    def update_(self, x, answers, step):
-        change = sum(heard.weight * (heard.values - answers.own) for heard in answers.neighbours())
-        self.velocity = 0.5 * self.velocity + change
-        x += 0.5 * self.velocity
-
-    def state_dict(self):
-        return {"velocity": self.velocity}
-
-    def load_state_dict(self, state):
-        self.velocity = state["velocity"]
-"""
 VARIANTS = """\
 [validation]
 fraction = 0.2
 every_rounds = 100
-[variants.Ours]
-aggregation.method = "ours:Ours"
+[variants.Tracking]
+method = "gradient_tracking"
 """
 
 
@@ -128,13 +110,12 @@ def test_longer_point_equals_a_new_one(sweep, tmp_path, seed):
 
 
 def test_copied_tuned_study_continues_in_parts(shell, sweep, tmp_path):
-    """The copy has a custom method, a data file and validation, and its original is gone."""
+    """The copy has a method with state, a data file and validation, and its original is gone."""
     file = write_study(tmp_path / "laptop")
     text = (
         file.read_text().replace('"lab:model"', '"mlp"\nhidden = [4]').replace("devices = 4", "devices = 2")
     )
     file.write_text(text + VARIANTS)
-    file.with_name("ours.py").write_text(METHOD)
     axes = ("variant=all", "seed=1", "--tune=training.learning_rate=0.3", "--tune-on=validation")
     sweep(file, file.with_name("out"), 3, *axes)
     copy = shutil.copytree(file.parent, tmp_path / "cluster", copy_function=shutil.copyfile)
@@ -184,7 +165,8 @@ def test_results_outlast_an_interrupt(commands, hold, sweep, small, tmp_path):
     sweep(small, out, 3, "seed=1")
     point = out / "points/seed=1"
     before = contents(point)
-    score = hearsay.load(point).summary.score_mean
+    table = invoke("table", out).stdout
+    assert f"{hearsay.load(point).summary.score_mean:.3f}" in table
     hold.after(4)
     process = commands.start("sweep", small, "seed=1", "--set=rounds=8", "--out", out)
     try:
@@ -195,7 +177,7 @@ def test_results_outlast_an_interrupt(commands, hold, sweep, small, tmp_path):
         end_session(process)
     assert process.returncode == 130
     assert contents(point) == before
-    assert f"{score:.3f}†" in invoke("table", out).stdout
+    assert invoke("table", out).stdout == table
     run_id = run_ids(out)
     sweep(small, out, 8, "seed=1")
     assert run_ids(out) == run_id

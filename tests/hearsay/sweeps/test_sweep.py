@@ -196,10 +196,6 @@ def test_extended_axes_run_new_points_only(shell, swept, tmp_path):
         (*AXES, "--set", "radio.tx_power_dbm=0"): "this setting is also swept",
         (*AXES, "--set", "training.local_steps=2"): "training.local_steps = 1 there, 2 here",
         (
-            "radio.tx_power_dbm=5",
-            "seed=1:2",
-        ): "contains radio.tx_power_dbm=-5,seed=1, which is missing from these axes",
-        (
             "radio.tx_power_dbm=-5:5:10",
         ): "contains a sweep over radio.tx_power_dbm, seed, not radio.tx_power_dbm",
     }
@@ -207,6 +203,9 @@ def test_extended_axes_run_new_points_only(shell, swept, tmp_path):
         code, stdout, stderr = shell("sweep", file, *arguments, *sets)
         assert (code, stdout, len(stderr.splitlines())) == (2, "", 1)
         assert what in stderr
+    code, _, stderr = shell("sweep", file, "radio.tx_power_dbm=5", "seed=1:2", *sets, draws=False)
+    assert (code, "omits 2 finished runs (radio.tx_power_dbm=-5,seed=1; " in stderr) == (0, True), stderr
+    assert [point["state"] for point in record(out)["points"]] == ["finished"] * 2
     assert run_ids(out) == before
     code, _, stderr = shell("sweep", file, "seed=1:3", "radio.tx_power_dbm=-5:5:10", *sets, draws=False)
     assert code == 0, stderr

@@ -1,7 +1,9 @@
 """Tuning: the choice among candidates, and tuned sweeps, whole and in parts."""
 
 import json
+import os
 import shutil
+import signal
 from math import nan
 
 import numpy as np
@@ -11,8 +13,9 @@ import hearsay
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.tuned_grid import lay_out_sweep
 from hearsay.sweeps.tuning import FIRST_SEED, choice_warnings, run_warnings, tuning_seeds
+from tests.support.cli import invoke
 from tests.support.fake_runs import summary
-from tests.support.runs import parameters
+from tests.support.runs import RUN_WALL_S, end_session, parameters, wait_until
 from tests.support.studies import assert_same_sweep, record, run_ids, write_study
 
 RATE = "training.learning_rate"
@@ -129,7 +132,7 @@ def test_further_candidate_that_diverges(tuned, shell, tmp_path):
     before = run_ids(out)
     for options, message in [
         (SWEEP[:2], f"contains a sweep that tunes {RATE}, and this one tunes nothing"),
-        ((*SWEEP[:3], f"{RATE}=0.3,1"), "learning_rate=0.0001,seed=1000001, which is missing"),
+        ((*SWEEP, "--tune=training.local_steps=1,2"), f"tunes {RATE}, and this one tunes {RATE}, "),
     ]:
         code, _, stderr = shell("sweep", file, *options, "--out", out)
         assert (code, message in stderr) == (2, True), stderr
@@ -138,6 +141,43 @@ def test_further_candidate_that_diverges(tuned, shell, tmp_path):
     assert (stderr.count("diverged, so this candidate loses"), "warning" in stdout) == (3, False)
     assert run_ids(out).items() > before.items()
     assert len(run_ids(out)) == len(before) + 3
+
+
+@pytest.mark.processes
+def test_stopped_attempt_with_more_candidates_hides_nothing(tuned, commands, shell, tmp_path):
+    file, out = tuned[0], shutil.copytree(tuned[1], tmp_path / "sweep")
+
+    def results():
+        assert invoke("export", out).exit_code == 0
+        return record(out), (out / "rounds.csv").read_text(), invoke("table", out).stdout
+
+    before, runs = results(), run_ids(out)
+    process = commands.start("sweep", file, *SWEEP[:3], f"{RATE}=0.1:0.9:0.01", "--out", out)
+    try:
+        wait_until(lambda: len(run_ids(out)) > len(runs), process)
+        assert record(out) == before[0], "a killed attempt would hide nothing either"
+        os.killpg(process.pid, signal.SIGINT)
+        stdout, _ = process.communicate(timeout=RUN_WALL_S)
+    finally:
+        end_session(process)
+    assert (process.returncode, "keeps its earlier results" in stdout) == (130, True)
+    assert results() == before
+    more = run_ids(out)
+    code, _, stderr = shell("sweep", file, *SWEEP, "--out", out, draws=False)
+    assert (code, f"tuning: this grid omits {len(more) - len(runs)} finished run" in stderr) == (0, True), (
+        stderr
+    )
+    assert (results(), run_ids(out)) == (before, more)
+
+
+@pytest.mark.processes
+def test_export_has_the_runs_that_a_stopped_sweep_has_not_compared(tuned, tmp_path):
+    out = shutil.copytree(tuned[1], tmp_path / "sweep")
+    stored = record(out)
+    stored["points"] = [point | {"state": "waiting", "numbers": None} for point in stored["points"]]
+    (out / "sweep.json").write_text(json.dumps(stored))
+    exported = invoke("export", out)
+    assert (exported.exit_code, "2 runs may be outdated" in exported.stderr) == (0, True), exported.output
 
 
 @pytest.mark.processes
@@ -171,7 +211,7 @@ def test_parts_equal_the_whole(tuned, shell, tmp_path):
         (SWEEP[:2], "contains a tuned sweep"),
         ((*SWEEP, "--set", "rounds=2"), "with 3 rounds, not 2; ask for 3 or more"),
         ((*SWEEP, "--set", "rounds=2", "--part=1/2"), "with 3 rounds, not 2"),
-        (("graph.kind=ring", "seed=1", *SWEEP[2:]), "graph.kind=ring,seed=2, which is missing"),
+        (("graph.kind=ring", "seed=3", *SWEEP[2:]), "graph.kind=ring,seed=2, which is missing"),
     ]:
         code, _, stderr = shell("sweep", file, *options, "--out", out)
         assert (code, message in stderr) == (2, True), stderr

@@ -103,6 +103,17 @@ def test_record_keeps_the_choices_while_tuning_runs_again(tmp_path):
     assert [point["tuned"] for point in record(tmp_path / "out")["points"]] == [{RATE: 0.5}] * 2
 
 
+def test_variant_with_its_own_tuned_setting_may_be_left_out_again(tmp_path):
+    file = write(tmp_path, VARIANTS.replace(PLAIN, "Plain"))
+    out = tmp_path / "out"
+    larger = lay_out(file, "variant=all", f"{RATE}=0.5")
+    Recorder(larger, SweepFolder.shared(out, larger))
+    Recorder(larger.tuning, SweepFolder.shared(out / "tuning", larger.tuning))
+    smaller = lay_out(file, "variant=Plain", f"{RATE}=0.5")
+    Recorder(smaller, SweepFolder.shared(out, smaller))
+    assert record(out)["tuning"]["keys"] == [RATE]
+
+
 def test_candidates_without_tuning_get_a_note(tmp_path, capsys):
     lay_out(write(tmp_path), "variant=all")
     assert "the candidates of the variant Ours are only tried with --tune" in capsys.readouterr().err
