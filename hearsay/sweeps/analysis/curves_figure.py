@@ -1,7 +1,7 @@
 """Figure for a paper: curves of several conditions with their bands, in the width of a column or a page."""
 
-from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -20,9 +20,9 @@ from coordinator.results.figures.drawing import (
     log_scale_if_wide,
     save_whole,
 )
-from hearsay.sweeps.analysis.bands import SeedCurve
 from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves
 from hearsay.sweeps.analysis.headings import X_LABELS, column_heading, heading
+from hearsay.sweeps.analysis.notes import by_curves
 from hearsay.sweeps.analysis.quantities import interval_note
 from protocol.errors import BadInput
 from protocol.experiment.files.explain import title_of
@@ -67,33 +67,37 @@ def paper_style() -> Iterator[None]:
 @paper_style()
 def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     """Draw curves into a file of one of FORMATS; raises BadInput and RunError."""
-    wide_in, high_in = SIZES_IN[width]
-    high_in *= max(1, len(found.curves) / len(COLOURS))  # more curves need more room between them
-    figure = Figure(figsize=(wide_in, high_in), dpi=300, layout="constrained")
-    axes = figure.subplots()
-    _draw_curves(axes, found)
-    _scale(axes, found)
+    figure = Figure(dpi=300, layout="constrained")
+    axes = _fill(figure, found, width)
     if log_x:
         axes.set_xscale("log")
         axes.xaxis.set_major_formatter("{x:g}")
-    if any(curve.label for curve in found.curves):
-        _add_legend(figure, axes, found)
     save_whole(figure, path)
 
 
 def draw_on(axes: Axes | None, found: Curves) -> Axes:
     """Draw curves with a legend on a user's axes, or on those of a new figure; raises BadInput."""
     if axes is None:
-        from matplotlib import pyplot  # chooses a backend, which the style would undo in a notebook
+        from matplotlib import pyplot  # files need no backend
 
-        figure = pyplot.figure(figsize=SIZES_IN["column"], layout="constrained")
-        with paper_style():
-            axes = draw_on(figure.subplots(), found)
-            _scale(axes, found)
-        return axes
+        return _fill(pyplot.figure(layout="constrained"), found, "column")
     _draw_curves(axes, found)
     if any(curve.label for curve in found.curves):
         axes.legend(title=_as_text(heading(found.title)), frameon=False, handlelength=2.8)
+    return axes
+
+
+@paper_style()
+def _fill(figure: Figure, found: Curves, width: str) -> Axes:
+    """Give an empty figure its size, one panel with the curves, and a legend."""
+    wide_in, high_in = SIZES_IN[width]
+    high_in *= max(1, len(found.curves) / len(COLOURS))  # more curves need more room between them
+    figure.set_size_inches(wide_in, high_in)
+    axes = figure.subplots()
+    _draw_curves(axes, found)
+    _scale(axes, found)
+    if any(curve.label for curve in found.curves):
+        _add_legend(figure, axes, found)
     return axes
 
 
@@ -108,10 +112,13 @@ def caption(found: Curves) -> str:
     notes = [interval_note(Counter(cells).values(), found.band)]
     if found.band == "device":
         notes = ["mean and range over devices and seeds"]
-    if found.x in X_COLUMNS:
-        notes += _averaging_notes(found.curves)
-    else:
+    if found.x not in X_COLUMNS:
         notes.append(found.result)
+    elif averaged := [curve for curve in found.curves if curve.num_runs > 1]:
+        ways = {False: "per evaluation", True: "after linear interpolation"}
+        notes.append(
+            f"seeds are averaged {by_curves((one.label, ways[one.is_interpolated]) for one in averaged)}"
+        )
     if any(np.isnan(curve.mean).any() or not curve.x.size for curve in found.curves):
         notes.append("points with a run that diverged are left out")
     if any(np.isinf(curve.x).any() for curve in found.curves):
@@ -119,16 +126,6 @@ def caption(found: Curves) -> str:
     if any(curve.is_cut for curve in found.curves):
         notes.append("each curve ends where its first run ends or diverges")
     return "; ".join([*notes, *found.notes, *found.faults])
-
-
-def _averaging_notes(curves: Sequence[SeedCurve]) -> list[str]:
-    """Return how the seeds were averaged, with the curves if that differs between them."""
-    labels = defaultdict[str, list[str]](list)
-    for curve in curves:
-        if curve.num_runs > 1:
-            how = "after linear interpolation" if curve.is_interpolated else "per evaluation"
-            labels[f"seeds are averaged {how}"].append(curve.label)
-    return [f"{how} ({', '.join(named)})" if len(labels) > 1 else how for how, named in labels.items()]
 
 
 def _draw_curves(axes: Axes, found: Curves) -> None:
@@ -190,7 +187,7 @@ def _add_legend(figure: Figure, axes: Axes, found: Curves) -> None:
         legend = figure.legend(
             axes.get_lines(),
             [""] * len(labels),  # matplotlib would omit a label that begins with an underscore
-            title=heading(found.title),
+            title=_as_text(heading(found.title)),
             loc="outside upper center",
             ncols=num_columns,
             frameon=False,
@@ -198,9 +195,7 @@ def _add_legend(figure: Figure, axes: Axes, found: Curves) -> None:
             columnspacing=1.2,
         )
         for text, label in zip(legend.get_texts(), labels, strict=True):
-            text.set_text(label)
-        for text in (legend.get_title(), *legend.get_texts()):
-            text.set_parse_math(False)
+            text.set_text(_as_text(label))
         size = legend.get_window_extent()
         if num_columns == 1 or size.width <= figure.bbox.width:
             figure.set_figheight(figure.get_figheight() + size.height / figure.dpi)

@@ -40,7 +40,7 @@ def paired_differences(cells: Sequence[TableCell], against: str) -> list[list[fl
     if not baselines:
         names = dict.fromkeys(str(cell.axes.get(VARIANT, cell.curve)) for cell in cells)
         raise BadInput(f"--against {against}: no such variant or row; {nearest(against, names)}")
-    differences = []
+    differences: list[list[float]] = []
     for cell in cells:
         axes = {**cell.axes, VARIANT: against} if of_variant else {}
         found = [one for one in baselines if one.place == cell.place and not varying([axes, one.axes])]

@@ -78,7 +78,7 @@ def _escape(text: str) -> str:
 def _number(text: str) -> str:
     """Return a cell with mathematical signs and powers of ten, and its mark as a superscript."""
     latex = re.sub(r"e\+?(-?)0*(\d+)", r"$\\times 10^{\1\2}$", text)
-    latex = re.sub(r"(?<!\{)-", "$-$", latex)
+    latex = re.sub(r"(?<!\{)[-+]", r"$\g<0>$", latex)
     return latex.replace("±", r"$\pm$").replace(MARK, _MARK).replace(EMPTY, "--")
 
 
