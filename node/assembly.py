@@ -22,7 +22,7 @@ from node.control.supervisor import Supervisor
 from node.custom_components import has_custom_exchange, try_averaging_parts
 from node.final_model import FinalModel
 from node.host.checkpoint import Stateful
-from node.host.processor import prepare_cuda, select_processor
+from node.host.processor import name_processors, prepare_cuda, select_processor
 from node.host.turns import of_worker, once, without_globals
 from node.learning.global_state.device_globals import SharedArrays, require_own_tensors, separate_variables
 from node.learning.global_state.seeded import seed_generators
@@ -220,6 +220,7 @@ def _join_run(
         data=StoredData(is_local=data.summary.is_local, fingerprints=(), encoding=data.schema),
         weight=lambda _: data.share.weight,
         heartbeats=heartbeats,
+        processor=name_processors([learner.model.x.device]),
         num_samples=len(data.share.train) if trains else 0,
         update_weight=data.share.weight,
         num_test=len(data.share.test),

@@ -32,6 +32,7 @@ from node.control.site_files import open_run_files
 from node.control.supervisor import NewsFeed, Supervisor
 from node.create import create_averager
 from node.custom_components import with_custom_components_from_disk
+from node.host.processor import warn_of_unused_gpus
 from node.host.site_progress import say_waiting
 from node.host.turns import once, pause
 from node.learning.model.flat_model import FlatModel
@@ -249,6 +250,7 @@ def take_part(
         payload_bytes=frame_layout(experiment, len(part.values), part.num_statistics).payload_bytes,
         **announced,
     )
+    warn_of_unused_gpus(welcome, ready.processor)
     status = own_status()
     status.folder = session.place.folder  # the default one is named after the run
     status.update(run_id=welcome.run_id, device=welcome.device, rounds=experiment.planned_rounds)

@@ -103,7 +103,7 @@ class Recorder:
     def started(self) -> None:
         """Record the start of the rounds, or that an interrupted run continues."""
         self._started_s = monotonic() - self._folder.resumes_at.wall_s
-        members, gpus = self._roster.members, self._roster.gpus
+        members = self._roster.members
         ready = {m.device: m.ready for m in members if m.ready is not None}
         started = start_event(
             self._roster.experiment,
@@ -112,7 +112,6 @@ class Recorder:
             {m.device: m.pid for m in members},
             run_id=self._roster.run_id,
             correction_step=self._roster.correction_step,
-            uses_gpus=None if "seen" in gpus else any(gpu is not None for gpu in gpus),
             startup_wall_s=monotonic() - self._launched_s,
             at_sites=self._at_sites,
         )
@@ -122,7 +121,7 @@ class Recorder:
         if point.continues:  # the log has it from the first start
             self._view.show(started)
             point = replace(point, rounds=self._roster.first_round)
-            self.note(point.resumed(pids=started.pids, absent=started.absent))
+            self.note(point.resumed(pids=started.pids, absent=started.absent, processors=started.processors))
             if self._launcher_warnings:
                 self.note(Warned(device=min(ready), warnings=self._launcher_warnings))
             self._resumed = {

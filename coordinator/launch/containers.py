@@ -59,7 +59,7 @@ class ContainerDevices:
         """Return what devices will be sent, and say which GPUs scripts have; raises BadInput."""
         self.interrupt = interrupt
         prepared = self.external.prepare(experiment, interrupt)
-        if not experiment.has_script or experiment.resources.gpus in ("auto", "none"):
+        if not (experiment.has_script and experiment.resources.requests_gpus):
             return prepared
         await_container(self.common, 0, interrupt)  # it chooses before it listens
         gpus = read_choice(self.common)

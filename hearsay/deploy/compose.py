@@ -30,7 +30,7 @@ from hearsay.deploy.containers import (
     to_yaml,
 )
 from hearsay.deploy.host_paths import DATA, HOST_FOLDER, HOST_MOUNTS, HOST_RUNS
-from hearsay.deploy.images import COORDINATOR, announce_builds, node_image, wants_gpus
+from hearsay.deploy.images import COORDINATOR, announce_builds, node_image
 from hearsay.deploy.mounts import (
     PAYLOADS,
     coordinator_mounts,
@@ -156,7 +156,7 @@ def _container(build: BuildContext | None, prebuilt: str) -> dict[str, Yaml]:
 
 def _build(experiment: Experiment, source: ComposeInput, build: BuildContext) -> Yaml:
     """Return the build section; an empty TORCH_INDEX selects the default build of torch, which has CUDA."""
-    torch_index = "TORCH_INDEX=${TORCH_INDEX:-}" if wants_gpus(experiment) else "TORCH_INDEX"
+    torch_index = "TORCH_INDEX=${TORCH_INDEX:-}" if experiment.resources.requests_gpus else "TORCH_INDEX"
     base_image = [f"BASE_IMAGE={source.base_image}"] if source.base_image else []
     return {
         "context": relative_to_file(build.folder, source.base),
@@ -270,7 +270,7 @@ def _node(experiment: Experiment, group: Group, source: ComposeInput, caches: Ca
 
 def _reservations(experiment: Experiment) -> dict[str, Yaml]:
     """Return the GPUs of a device's container, among which the device then takes one."""
-    if not wants_gpus(experiment):
+    if not experiment.resources.requests_gpus:
         return {}
     gpus = experiment.resources.gpus
     which: dict[str, Yaml] = {"count": "all"}
@@ -307,7 +307,7 @@ def _script_service(
     environment: dict[str, str],
 ) -> dict[str, Yaml]:
     """Return how a script starts; the coordinator restarts it, as under `hearsay launch`."""
-    gpus = ["--gpus", gpu_settings(experiment)] if wants_gpus(experiment) else []
+    gpus = ["--gpus", gpu_settings(experiment)] if experiment.resources.requests_gpus else []
     host = ["python", "-P", "-m", container.__name__, *gpus, str(Path(ALIVE).parent), str(group.device)]
     return {
         "command": _words(["--after", ALIVE, *host, *_script_command(script, source)]),

@@ -26,14 +26,9 @@ def parse_base_image(name: str | None) -> str:
     return name or ""
 
 
-def wants_gpus(experiment: Experiment) -> bool:
-    """Say whether the containers of devices must get a GPU; with `auto`, they get none."""
-    return experiment.resources.gpus not in ("auto", "none")
-
-
 def node_image(experiment: Experiment) -> str:
     """Return the name of the image of devices; the one with CUDA is that of docker/compose.gpu.yaml."""
-    return "hearsay-node-cuda" if wants_gpus(experiment) else "hearsay-node"
+    return "hearsay-node-cuda" if experiment.resources.requests_gpus else "hearsay-node"
 
 
 def setting_extras(experiment: Experiment) -> set[str]:
@@ -61,7 +56,7 @@ def _special_builds(experiment: Experiment) -> Iterator[str]:
         node["model.kind = pretrained"] = "EXTRAS=pretrained"
     if experiment.data.pretrained_encoder:
         node["data.encoder = pretrained"] = "EXTRAS=pretrained"
-    if wants_gpus(experiment):
+    if experiment.resources.requests_gpus:
         gpus = experiment.resources.gpus
         node[f"resources.gpus = {gpus if isinstance(gpus, str) else list(gpus)}"] = (
             "TORCH_INDEX=URL_OF_CUDA_WHEELS"

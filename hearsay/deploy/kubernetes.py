@@ -21,7 +21,7 @@ from hearsay.deploy.containers import (
     refuse_in_containers,
     to_yaml,
 )
-from hearsay.deploy.images import COORDINATOR, announce_builds, node_image, wants_gpus
+from hearsay.deploy.images import COORDINATOR, announce_builds, node_image
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device, moved_name
 from protocol.experiment.checks.trace import trace_key
@@ -94,7 +94,7 @@ def render_kubernetes(experiment: Experiment, survey: Survey, cluster: Cluster, 
         *map(objects.devices, groups),
     ]
     head = f"# {experiment.name}: written by `hearsay render kubernetes`.\n{announce_builds(experiment)}"
-    if wants_gpus(experiment) and experiment.resources.devices_per_gpu > worker_size(experiment):
+    if experiment.resources.requests_gpus and experiment.resources.devices_per_gpu > worker_size(experiment):
         note(f"warning: resources.devices_per_gpu has no effect here: each pod requests 1 of {GPU}")
     return head + "---\n".join(map(to_yaml, documents))
 
@@ -221,7 +221,7 @@ class _Objects:
         """Return the Job of equal devices, with an index for each."""
         number = "$(JOB_COMPLETION_INDEX)" if group.device is None else str(group.device)
         size = {"cpu": f"{group.cores:.3f}", "memory": f"{group.memory_bytes // MIB}Mi"}
-        size |= {GPU: "1"} if wants_gpus(self._experiment) else {}
+        size |= {GPU: "1"} if self._experiment.resources.requests_gpus else {}
         options = {
             "--coordinator": f"tcp://coordinator.{self._name}:{PORT}",
             "--device" if worker_size(self._experiment) == 1 else "--worker": number,

@@ -7,7 +7,6 @@ from pathlib import Path
 
 from coordinator.launch.scripts.gpus import gpu_settings
 from hearsay.deploy.containers import PORT
-from hearsay.deploy.images import wants_gpus
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 
@@ -33,7 +32,7 @@ def fingerprint(file: Path) -> str:
 
 def rendered_gpus(experiment: Experiment) -> str:
     """Return the settings from which a Compose file has its GPUs; empty without any."""
-    return gpu_settings(experiment) if wants_gpus(experiment) else ""
+    return gpu_settings(experiment) if experiment.resources.requests_gpus else ""
 
 
 def require_current_file(experiment: Experiment) -> None:

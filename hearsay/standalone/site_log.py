@@ -100,7 +100,6 @@ class SiteLog:
             {device: os.getpid()},
             run_id=welcome.run_id,
             correction_step=start.correction_step,
-            uses_gpus=None,
             startup_wall_s=monotonic() - self._began_s,
             at_sites=self._is_site,
         )

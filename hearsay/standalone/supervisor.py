@@ -171,6 +171,8 @@ class Standalone:
         beginning = self._wait_for_beginning(wait_wall_s if self.wait_wall_s is None else self.wait_wall_s)
         start, scheduler = self.planner.plan(beginning, self._ready, self.past)
         self.log.start(start, self.planner.network, scheduler.warnings)
+        if self._ready.processor.startswith("cuda"):
+            sys.stderr.write(f"hearsay: device {self.welcome.device} computes on {self._ready.processor}\n")
         for event in () if start.resume else scheduler.planned:
             self.log.add(event)
         if beginning.joins:

@@ -1,5 +1,6 @@
 """The live view of a run: a table of devices in a terminal or a notebook, plain lines elsewhere."""
 
+from collections.abc import Iterator, Sequence
 from time import monotonic
 from typing import TYPE_CHECKING, Self
 
@@ -28,6 +29,7 @@ from protocol.host.output import is_blocked
 from protocol.host.status import own_status
 from protocol.wire.class_counts import CLASS_METRICS
 from protocol.wire.messages.from_device import Report
+from protocol.wording import name_devices
 
 if TYPE_CHECKING:
     from IPython.display import DisplayHandle
@@ -38,6 +40,14 @@ PLAIN_WALL_S = 2.0
 MAX_ROWS = 32
 MAX_LOGGED = 4
 """Metrics of scripts in a progress line."""
+
+
+def processor_lines(processors: Sequence[str]) -> Iterator[str]:
+    """Yield a line for each processor, with the devices that compute on it; absent ones have none."""
+    for processor in filter(None, dict.fromkeys(processors)):
+        devices = [device for device, own in enumerate(processors) if own == processor]
+        who = "all devices" if len(devices) == len(processors) else name_devices(devices)
+        yield f"computing on {'the CPU' if processor == 'cpu' else processor}: {who}"
 
 
 class LiveView:
@@ -102,7 +112,7 @@ class LiveView:
                 self._num_missing += device.neighbours - device.received - gone
             case Started():
                 self._phase = self._title
-                for line in data_lines(event.data_notes, ()):
+                for line in (*processor_lines(event.processors), *data_lines(event.data_notes, ())):
                     self._print(line)
                 for line in data_lines((), event.warnings):
                     self._print(f"hearsay: {line}")  # as later warnings, so that one search finds all

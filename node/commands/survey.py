@@ -6,11 +6,14 @@ from dataclasses import dataclass, replace
 from math import prod
 
 import torch
+import torch.distributed as dist
 from torch.autograd.graph import saved_tensors_hooks
+from torch.cuda import nccl
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
+from node.host.gpu_trial import why_no_gpus
 from node.learning.inputs import Inputs, forward
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.modes import lone_sample
@@ -71,6 +74,7 @@ class _Samples:
             activation_bytes=self.activation_bytes(),
             num_samples=self.of_each,
             num_test=self.num_test,
+            torch_cuda=torch.version.cuda or "",
         )
 
     def activation_bytes(self) -> int:
@@ -106,11 +110,12 @@ def survey_for_placement(experiment: Experiment) -> Survey:
         torch=str(torch.__version__),
         torch_cuda=torch.version.cuda or "",
         num_gpus=_count_gpus(),
+        why_no_gpus=why_no_gpus(),
     )
 
 
 def _count_gpus() -> int:
-    return torch.cuda.device_count() if torch.cuda.is_available() else 0
+    return 0 if why_no_gpus() else torch.cuda.device_count()
 
 
 def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Survey:
@@ -133,8 +138,9 @@ def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Surv
         data_fault=files.fault,
         hub_snapshot=str(locate(network)) if network and not network.folder else "",
         torch=str(torch.__version__),
-        torch_cuda=torch.version.cuda or "",
+        torch_nccl=".".join(map(str, nccl.version())) if dist.is_nccl_available() else "",  # type: ignore[no-untyped-call]
         num_gpus=num_gpus,
+        why_no_gpus=why_no_gpus(),
         method=method_of(with_declared_method(experiment, samples.model, 0)),
     )
 

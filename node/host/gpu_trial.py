@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import warnings
 from contextlib import suppress
 from functools import cache
 from tempfile import TemporaryFile
@@ -17,8 +18,28 @@ TOLERANCE = 1e-2
 """Relative; above the rounding of TF32, and far below what a faulty card gives."""
 
 
+def why_no_gpus() -> str:
+    """Return why torch can use no GPU, and after a semicolon the remedy; empty if it can use one."""
+    try:
+        with warnings.catch_warnings(action="ignore"):  # torch would also warn of the same cause
+            if not torch.cuda.is_available():
+                torch.cuda.init()  # type: ignore[no-untyped-call]
+    except (AssertionError, RuntimeError) as error:
+        if not torch.version.cuda:
+            return f"torch {torch.__version__} is built without CUDA; install a build with CUDA"
+        build = f"torch {torch.__version__} (CUDA {torch.version.cuda})"
+        if "too old" in str(error):
+            remedy = "update the driver, or install a torch for an older CUDA (`hearsay docs gpus`)"
+            return f"the NVIDIA driver is too old for {build}; {remedy}"
+        reason = str(error).partition("\n")[0].partition(". ")[0]
+        return f"{build} cannot start CUDA: {reason}; check the driver and CUDA_VISIBLE_DEVICES"
+    return ""
+
+
 def try_gpu(number: int) -> None:
     """Compute a gradient on a GPU and on the CPU; raises RunError unless both agree."""
+    if why := why_no_gpus():
+        raise RunError(why)
     try:
         torch.cuda.set_device(number)
         found = _gradient(torch.device("cuda", number))

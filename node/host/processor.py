@@ -6,6 +6,7 @@ process has been forked.
 # See docs/decisions/0200-gpu-tests-run-on-host-cuda.md
 
 import os
+from collections.abc import Iterable
 
 import numpy as np
 import numpy.typing as npt
@@ -19,6 +20,7 @@ from protocol.experiment.sections.resources import FASTER_PRECISIONS, ONLY_LISTE
 from protocol.experiment.workers import worker_size
 from protocol.host.notes import say, warn
 from protocol.wire.messages.from_coordinator import Welcome
+from protocol.wording import first_few
 
 CPU = torch.device("cpu")
 
@@ -26,6 +28,26 @@ CPU = torch.device("cpu")
 def bring(array: npt.NDArray[np.generic], device: torch.device) -> torch.Tensor:
     """Copy an array to a torch device; on the CPU it is a view, not a copy."""
     return torch.from_numpy(array).to(device)
+
+
+def name_processors(processors: Iterable[torch.device]) -> str:
+    """Return `cpu`, or the names of the GPUs among some torch devices."""
+    return first_few(sorted(map(_name, set(processors) - {CPU})), separator=" + ") or "cpu"
+
+
+def _name(processor: torch.device) -> str:
+    if processor.type != "cuda":
+        return str(processor)
+    gpu = torch.cuda.get_device_properties(processor)
+    # A script or a container may see its GPU as number 0, so only the UUID tells GPUs apart.
+    return f"{processor} ({gpu.name}, GPU-{str(gpu.uuid)[:8]})"
+
+
+def warn_of_unused_gpus(welcome: Welcome, processor: str) -> None:
+    """Warn if a model is on the CPU although GPUs are requested, unless the launcher has placed it there."""
+    if processor == "cpu" and welcome.experiment.resources.requests_gpus and welcome.gpu is not None:
+        why = gpu_trial.why_no_gpus() or 'move it to "cuda" before hearsay.join'
+        warn(f"resources.gpus asks for GPUs, but the model is on the CPU: {why}")
 
 
 def prepare_cuda(welcome: Welcome) -> None:
@@ -46,8 +68,6 @@ def select_processor(welcome: Welcome, among: TorchrunEnv | None) -> torch.devic
         return CPU
     gpu = choose_gpu(welcome, among, torch.cuda.device_count())
     if gpu is None:
-        if experiment.resources.gpus == "all":
-            warn("no GPU is visible, so the device computes on the CPU")
         return CPU
     if welcome.gpu == "seen" and (fault := gpu_trial.fault_of(gpu)):
         problem = f"device {welcome.device} cannot compute on GPU {gpu} ({fault})"

@@ -14,6 +14,7 @@ from node.connecting import Session
 from node.control.control import Leave, as_failed
 from node.control.supervisor import Supervisor
 from node.custom_components import try_averaging_parts
+from node.host.processor import name_processors
 from node.learning.model.roles import named_tensors
 from node.life_cycle import accept_run, has_returned, require_exchange, take_part
 from node.records.outputs import save_parameters
@@ -121,6 +122,7 @@ def _run_script(
         partial(_as_agreed, model=model, own=custom_optimiser, group=group),
         weight=weight,
         stored=stored,
+        processor=ranks.processor if ranks else name_processors(p.device for p in model.joined.parameters()),
         num_samples=size,
         score=arguments.score,
         optimiser=custom_optimiser,

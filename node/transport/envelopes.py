@@ -42,6 +42,8 @@ class EnvelopeKind(IntEnum):
     """With nccl: a frame whose values stay on the GPU; the envelope has the start of its payload."""
     BEGUN = 5
     """With nccl: its sender has begun all transfers on this link, up to the number in `clock`."""
+    PATTERN = 6
+    """With nccl: its sender has begun to exchange the pattern, or has finished that if `clock` is 1."""
 
 
 class Envelope(NamedTuple):

@@ -5,7 +5,7 @@ The default group of `torch.distributed` is left to the user's script, which may
 
 import os
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any, cast
@@ -25,6 +25,8 @@ ENDLESS = timedelta(days=365)
 ABORT_WALL_S = 3.0
 """How long a device waits for its links to close; then it goes on to say why it ends."""
 FRAME_TAG, UNUSED_TAG = 0, 1
+PATTERN_BYTES = 2**20
+"""Size of the first transfer over nccl, which sends small tensors by another protocol than parameters."""
 
 
 class ProcessGroup:
@@ -55,16 +57,25 @@ class ProcessGroup:
             with _variable("TORCH_NCCL_BLOCKING_WAIT", "1"):  # or `wait` returns at once
                 self._nccl = dist.ProcessGroupNCCL(PrefixStore("nccl", store), rank, size, options)
 
-    def connect_gpus(self, gpu: torch.device, neighbours: Sequence[int]) -> None:
-        """Start nccl with all ranks, and connect to the neighbours; this blocks without a deadline."""
+    def connect_gpus(
+        self, gpu: torch.device, neighbours: Sequence[int], on_begun: Callable[[], None]
+    ) -> list[int]:
+        """Start nccl with all ranks, and exchange a pattern with the neighbours; this has no deadline.
+
+        Returns the neighbours from which wrong bytes came. on_begun is called when only the transfer is left.
+        """
         if gpu.type == "cuda":
             torch.cuda.set_device(gpu.index)  # each thread has a current GPU of its own
         self._nccl.eager_connect_single_device(gpu)  # later, only neighbours would take part
-        if neighbours:
-            # nccl connects a link in its first batch, and would block the thread that accepts payloads.
-            ones = [(n, torch.ones(1, dtype=torch.uint8, device=gpu)) for n in neighbours]
-            rooms = [(n, torch.empty_like(one)) for n, one in ones]
-            self.pass_on_gpus(ones, rooms).wait(ENDLESS)
+        if not neighbours:
+            return []
+        pattern = (torch.arange(PATTERN_BYTES, device="cpu") % 251).to(gpu, torch.uint8)
+        rooms = [(n, torch.zeros_like(pattern)) for n in neighbours]
+        # nccl connects a link in its first batch, and would block the thread that accepts payloads.
+        transfer = self.pass_on_gpus([(n, pattern) for n in neighbours], rooms)
+        on_begun()
+        transfer.wait(ENDLESS)
+        return [n for n, room in rooms if not torch.equal(room, pattern)]
 
     def send(self, tensor: torch.Tensor, peer: int) -> dist.Work:
         """Begin to send a tensor of the host."""

@@ -21,6 +21,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from math import inf
 from queue import Empty
 from threading import Thread
 from time import monotonic
@@ -32,7 +33,7 @@ import torch.distributed as dist
 from torch.distributed import PrefixStore, Store, TCPStore  # type: ignore[attr-defined]
 
 from node.host.process_info import ProcessInfo
-from node.host.processor import CPU
+from node.host.processor import CPU, name_processors
 from node.host.tensor_bytes import TensorBytes
 from node.transport.envelopes import (
     ENVELOPE_BYTES,
@@ -74,6 +75,7 @@ MAX_BUCKET_SENDS = 2
 """Buckets on a link over gloo after which `send` waits for the oldest."""
 MAX_UNCONFIRMED = 64
 """Envelopes after which `settle` waits for their transfers, which costs two switches between threads."""
+FAULTY_PATH = "NCCL_P2P_DISABLE=1 avoids a faulty path between GPUs, and NCCL_DEBUG=INFO shows more"
 
 
 @dataclass
@@ -135,6 +137,8 @@ class TorchTransport(Transport):
         """Neighbours whose last envelope has arrived."""
         self._disconnected: set[int] = set()
         self._nccl_error = ""
+        self._has_pattern: dict[int, bool] = {}
+        """The ranks that have begun their first transfer over nccl, and whether it has ended."""
         self._on_completed: Callable[[], None] | None = None
         """What to do once the transfers that the watchdog waits for are complete."""
         self._batches = GpuBatches(rank)
@@ -203,7 +207,7 @@ class TorchTransport(Transport):
         with batch_scheduling():  # as for the thread of gloo
             self._readers = {n: start_thread(f"gloo {n}", self._read, self._group, n) for n in neighbours}
         if self._device != CPU:
-            self._start_nccl(self._group, neighbours)
+            self._start_nccl(self._group, {n.device: n.processor for n in start.neighbours})
 
     def broadcast_(self, model: TensorBytes, attend: Callable[[], object], root: int = 0) -> bool:
         """Overwrite a model with that of one rank, with a deadline for each bucket; raises PeerLost."""
@@ -353,24 +357,49 @@ class TorchTransport(Transport):
         assert self._group is not None
         return self._group
 
-    def _start_nccl(self, group: ProcessGroup, neighbours: list[int]) -> None:
-        """Connect the GPUs within `runtime.join_wall_s`; raises RunError."""
+    def _start_nccl(self, group: ProcessGroup, neighbours: dict[int, str]) -> None:
+        """Connect the GPUs within `runtime.join_wall_s`, and prove their links; raises RunError.
+
+        neighbours: the GPU of each. The start may be slow, but not a transfer that all its ends have begun.
+        """
+        gpus = neighbours | {self._rank: name_processors([self._device])}
+        wrong: list[int] = []
+
+        def announce(*, has_ended: bool = False) -> None:
+            self._has_pattern[self._rank] = has_ended
+            envelope = _as_tensor(pack_envelope(EnvelopeKind.PATTERN, clock=int(has_ended)))
+            for rank in neighbours:
+                self._sends += self._begin({rank}, partial(group.send, envelope, rank))
 
         def connect() -> None:
             try:
-                group.connect_gpus(self._device, neighbours)
+                wrong.extend(group.connect_gpus(self._device, sorted(neighbours), announce))
+                announce(has_ended=True)
             except (RuntimeError, AttributeError) as error:  # the latter: the group was closed meanwhile
                 self._nccl_error = error_line(error)
+
+        def faulty(what: str, ranks: Collection[int]) -> RunError:
+            ends = ", ".join(f"device {rank} on {gpus[rank]}" for rank in sorted({self._rank, *ranks}))
+            return RunError(f"the first transfer over nccl {what} between {ends}; {FAULTY_PATH}")
 
         thread, clock = start_thread("nccl start", connect), RunningClock(monotonic)
         end_s = self._experiment.runtime.join_wall_s
         reason = f"no connection within {end_s:g} s (runtime.join_wall_s)"
+        begun_s = inf
         while thread.is_alive() and clock() < end_s:
+            if clock() - begun_s > self._liveness_wall_s:
+                hanging = [rank for rank in neighbours if not self._has_pattern[rank]] or neighbours
+                raise faulty(f"hangs for {self._liveness_wall_s:g} s (runtime.liveness_wall_s)", hanging)
             thread.join(MAX_GAP_S / 2)
             self._poll()
+            if begun_s == inf and len(self._has_pattern) == len(gpus):
+                begun_s = clock()
+                end_s = inf
             # A rank that has gone may know the cause, and reports it after its abort: it must be the first.
             if self._disconnected and (soon_s := clock() + 2 * ABORT_WALL_S) < end_s:
                 end_s, reason = soon_s, str(self._lost(self._disconnected, silent=False))
+        if wrong:
+            raise faulty("delivers wrong bytes", wrong)
         if thread.is_alive() or self._nccl_error:
             raise RunError(
                 f"nccl did not start on {self._device}: {self._nccl_error or reason}; each device needs a "
@@ -507,6 +536,8 @@ class TorchTransport(Transport):
                 self._batches.record_acceptance(event.sender, event.clock)
             case Envelope(kind=EnvelopeKind.BEGUN):
                 self._batches.num_begun_there[event.sender] = event.clock
+            case Envelope(kind=EnvelopeKind.PATTERN):
+                self._has_pattern[event.sender] = bool(event.clock)
             case Envelope():
                 self._left.add(event.sender)
                 self._batches.withdraw(event.sender)
@@ -567,8 +598,7 @@ class TorchTransport(Transport):
         if self._since_matched() > self._liveness_wall_s:
             raise RunError(
                 f"nccl has stalled for {self._liveness_wall_s:g} s (runtime.liveness_wall_s) in a transfer "
-                f"with {_either(self._watchdog.watched)} that both ends have begun; NCCL_DEBUG=INFO shows "
-                "more, and NCCL_P2P_DISABLE=1 avoids a faulty path between GPUs"
+                f"with {_either(self._watchdog.watched)} that both ends have begun; {FAULTY_PATH}"
             )
 
     def _lost(self, missed: set[int], *, silent: bool) -> PeerLost:

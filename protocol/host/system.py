@@ -75,6 +75,16 @@ def num_cores() -> int:
     return os.cpu_count() or 1
 
 
+def busy_cores() -> float:
+    """Return how many of the cores that this process may use are steadily busy; it waits for up to a second.
+
+    The load average would lag. The quietest interval counts, so processes that are just ending do not.
+    """
+    own = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(num_cores())
+    intervals = [psutil.cpu_percent(LOOK_WALL_S, percpu=True) for _ in range(5)]
+    return min(sum(used for core, used in enumerate(one) if core in own) for one in intervals) / 100
+
+
 def processor_name() -> str:
     """Return the model of the processor, else its architecture."""
     return _proc_field("cpuinfo", "model name") or platform.processor() or platform.machine()

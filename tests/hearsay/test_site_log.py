@@ -52,12 +52,13 @@ def process(
     loss=1.0,
     news=(),
     experiment=RING,
+    processor="cpu",
     **place,
 ):
     """Write the log of a process whose ten parameters all equal its device number."""
     folder = parent / f"site{device}"
     with SiteLog.open(folder, welcome_of(device, experiment, run_id), **place) as log:
-        log.add(make_ready(device, public_key=KEY, num_samples=10 + device))
+        log.add(make_ready(device, public_key=KEY, num_samples=10 + device, processor=processor))
         log.start(make_start(make_neighbour(public_key=KEY, relay_ticket="abcdef")), lay_out(RING))
         for round_ in rounds:
             links = {other: make_link() for other in range(3) if other != device}
@@ -301,3 +302,8 @@ def test_a_log_has_no_keys_and_that_of_an_earlier_run_is_moved_aside(tmp_path):
 def test_long_runs_keep_few_samples():
     assert all(map(has_sample, range(256)))
     assert sum(map(has_sample, range(2**16))) == 256 + 8 * 128
+
+
+def test_merged_run_has_the_processor_of_each_site(tmp_path):
+    started = merged(process(tmp_path, 0), process(tmp_path, 2, processor="cuda:0")).history.started
+    assert (started.processors, started.uses_gpus) == (("cpu", "", "cuda:0"), True)

@@ -120,6 +120,8 @@ def test_launched_scripts_have_a_gpu_each(commands, tmp_path):
         end_session(process)
     assert process.returncode == 0, stderr
     assert sorted(re.findall(r"GPU (\d), .*: devices \d$", stderr, re.MULTILINE)) == ["0", "1"]
+    assert re.search(r"^computing on cuda:0 \(.+, GPU-\w+\): ", stderr, re.MULTILINE)
+    assert "on the CPU" not in stderr
     for device in range(2):
         weight = torch.load(tmp_path / f"{device}.pt")
         assert weight.is_cuda

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import signal
+import sys
 from itertools import count
 from typing import Literal, get_args, get_origin
 
@@ -21,6 +22,7 @@ from protocol.experiment.horizon import depends_on_rounds
 from tests.support.gpu import NVIDIA_SMI, TRAINS
 from tests.support.gpu_cases import CASES, ROUNDS, TEACHER, VECTORS, write_files, write_models
 from tests.support.preloaded import HEARSAY, TRANSFORMERS, WARM_UP, preloading
+from tests.support.rendering import SURVEY
 from tests.support.runs import Run, Shell, end_session, events, parameters
 from tests.support.sampling import sampled
 
@@ -167,6 +169,9 @@ def compare_with_cpu(host, shell, case):
     assert not re.search(r"no checkpoint|Warning", logs(there))
     here = train(host, shell, f"{case.replace('nccl', 'gloo')} resources.gpus=none")
     assert TRAINS not in logs(here)
+    [on_gpus], [on_cpu] = events(there, "started"), events(here, "started")
+    assert (on_gpus["uses_gpus"], on_cpu["uses_gpus"], set(on_cpu["processors"])) == (True, False, {"cpu"})
+    assert {"cuda:0 (Stand-in, GPU-0)", "cuda:1 (Stand-in, GPU-1)"} <= set(on_gpus["processors"])
     found, expected = parameters(there), parameters(here)
     assert found.keys() == expected.keys()
     # Only attention is computed in another order.
@@ -313,11 +318,51 @@ def test_rank_of_nccl_leaves_without_the_others(hold, start):
 
 @pytest.mark.long
 @pytest.mark.processes
+@pytest.mark.parametrize("fault", ["hang", "zeros"])
+def test_faulty_path_between_two_of_the_gpus(host, start, monkeypatch, fault):
+    """The healthy device waits for the others meanwhile, and must not be the one that explains the end."""
+    monkeypatch.setattr(
+        host, "first", f"{ON_STAND_IN}gpu.Nccl.fault, gpu.Nccl.faulty_path = {fault!r}, (1, 2)"
+    )
+    run = start(f"{VECTORS} devices=3 graph.kind=complete transport.kind=nccl runtime.liveness_wall_s=5")
+    code, _, stderr = run.finish()
+    assert code == 1, stderr
+    assert "computing on cuda:2 (Stand-in, GPU-2): device 2\n" in stderr
+    pair = "between device 1 on cuda:1 (Stand-in, GPU-1), device 2 on cuda:2 (Stand-in, GPU-2)"
+    assert f"{pair}; NCCL_P2P_DISABLE=1 avoids" in stderr.splitlines()[-1]
+    assert run.events("report") == run.events("resumed") == []
+
+
+ON_THE_CPU = """\
+import torch, hearsay
+with hearsay.join(torch.nn.Linear(2, 1), None) as peer:
+    for _ in range(100):
+        peer.step()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_benchmark_refuses_a_script_on_the_cpu(host, gpu_shell):
+    (host.folder / "on_cpu.py").write_text(ON_THE_CPU)
+    options = ["--devices", "2", "--radio", "ideal", "--processor", "gpu", "--rounds", "2", "--repeats", "1"]
+    out = host.new_folder()
+    code, stdout, stderr = gpu_shell(
+        "bench", "latency", *options, "--out", out, "--", sys.executable, "on_cpu.py"
+    )
+    assert (code, stdout) == (2, ""), stderr
+    assert "resources.gpus asks for GPUs, but the model is on the CPU" in stderr
+    assert "hearsay: --processor gpu: the model of devices 0, 1 is on the CPU; " in stderr
+    assert not out.exists()
+
+
+@pytest.mark.long
+@pytest.mark.processes
 def test_doctor_trains_on_gpus(host, gpu_shell, monkeypatch):
     """Only the start of its runs is replaced, since a new Python would not have the stand-in."""
     runs = []
 
-    def run_once(settings, folder, interrupt):
+    def run_once(settings, folder, *_):
         (folder / "trial.toml").write_text(settings)
         code, _, stderr = gpu_shell("run", folder / "trial.toml", "--out", folder / "run", "--no-figure")
         runs.append(
@@ -330,11 +375,17 @@ def test_doctor_trains_on_gpus(host, gpu_shell, monkeypatch):
 
     monkeypatch.setattr(gpu_runs, "run_once", run_once)
     gpus = [Gpu(k, f"GPU-{k}", "580.0", 2**33, 2**33, "Stand-in", is_exclusive=k == 1) for k in range(2)]
-    findings = list(gpu_runs.compare_with_cpu(Seen(tuple(gpus)), Interrupt()))
+    findings = list(gpu_runs.check_gpus(Seen(tuple(gpus)), SURVEY, "", Interrupt()))
     assert [(one.check, one.status) for one in findings] == [
-        (check, "green") for check in ("gpu 0", "gpu 1", "nccl")
+        (check, "green") for check in ("versions", "cpu", "gpu 0", "gpu 1", "cnn", "nccl")
     ]
-    assert runs == [("zmq", set()), ("zmq", {"0"}), ("memory", {"1"}), ("nccl", {"0", "1"})]
+    assert runs == [
+        ("zmq", set()),
+        ("zmq", {"0"}),
+        ("memory", {"1"}),
+        *[("zmq", {"0"})] * 2,
+        ("nccl", {"0", "1"}),
+    ]
 
 
 @pytest.mark.long

@@ -1,6 +1,7 @@
 """Sites that train on GPUs: jobs in DDP or FSDP2, and the trainers of transformers and Lightning."""
 
 import os
+import re
 
 import pytest
 import torch
@@ -49,6 +50,9 @@ def compare_job_with_cpu(peers, method, kind, options, *, resumes=False):
     peers.sites[0].start_python(job_of(train, 2, 0, kind, options, resumes, backend=BACKEND))
     peers.sites[1].start_python(job_of(train, 1, 1, "ddp", options, resumes))
     compare_with_single_processes(peers, experiment, [(kind, 2), ("ddp", 1)], options, TOLERANCE)
+    on_gpus, on_cpu = (site.output() for site in peers.sites)
+    assert re.search(r"device 0 computes on cuda:0 \(.+\) \+ cuda:1 \(.+\)", on_gpus)
+    assert "computes on" not in on_cpu
 
 
 @needs_gpus(2)

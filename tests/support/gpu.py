@@ -260,6 +260,10 @@ def on_device(device):
         _thread.gpu = before
 
 
+def _properties(device):
+    return SimpleNamespace(name="Stand-in", uuid=_named(device).index)
+
+
 def _seed_all(seed):
     for number in range(NUM_GPUS):
         _generator(torch.device("cuda", number)).manual_seed(seed)
@@ -282,6 +286,7 @@ def install(patch):
         "is_initialized": _is_entered,
         "set_device": _set_device,
         "device": on_device,
+        "get_device_properties": _properties,
         "is_bf16_supported": lambda: True,
         "current_device": lambda: _thread.gpu,
         "current_stream": lambda gpu=None: SimpleNamespace(synchronize=_synchronise),
@@ -341,11 +346,17 @@ class Nccl:
     num_batches = 0
     """Those of this process."""
 
+    fault = ""
+    """What transfers on `faulty_path` do, unless NCCL_P2P_DISABLE is set: "hang", or deliver "zeros"."""
+    faulty_path = (0, 1)
+
     def before_end(self):
         """Do nothing, unless a test delays the end of a batch here."""
 
     def __init__(self, store, rank, size, options):
         self._gloo = dist.ProcessGroupGloo(store, rank, size)
+        self._rank = rank
+        self._aborted = threading.Event()
 
     def eager_connect_single_device(self, device):
         assert device == _named("cuda")
@@ -366,6 +377,15 @@ class Nccl:
 
     def recv(self, tensors, peer, tag):
         self._use(tensors[0], "from", peer)
+        if (
+            self.fault
+            and {self._rank, peer} == set(self.faulty_path)
+            and "NCCL_P2P_DISABLE" not in os.environ
+        ):
+            tensors[0].zero_()
+            tensors = [torch.empty_like(tensors[0])]
+            if self.fault == "hang":
+                self._batch.append(self._aborted)
         self._batch.append(self._gloo.recv(tensors, peer, tag))
 
     def _end_coalescing(self):
@@ -373,4 +393,5 @@ class Nccl:
         return Work(self.__dict__.pop("_batch"), self._device, self.before_end)
 
     def abort(self):
+        self._aborted.set()
         del self._gloo

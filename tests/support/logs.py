@@ -27,7 +27,7 @@ def log_of(settings, **link):
     """Return an experiment of three devices, and four rounds of it without a consensus distance."""
     experiment = parse({"devices": 3} | settings, source="test")
     ready = {device: make_ready(device) for device in range(3)}
-    rest = {"run_id": "r", "correction_step": 0.0, "uses_gpus": None, "startup_wall_s": 0.0}
+    rest = {"run_id": "r", "correction_step": 0.0, "startup_wall_s": 0.0}
     events = [start_event(experiment, lay_out(experiment), ready, dict.fromkeys(ready, 1), **rest)]
     for round_ in range(4):
         for device in ready:

@@ -25,7 +25,6 @@ def events_of(experiment, rehearsal):
             dict.fromkeys(devices, 1),
             run_id="r",
             correction_step=0.0,
-            uses_gpus=None,
             startup_wall_s=0.0,
         )
     ]

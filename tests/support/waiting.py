@@ -24,7 +24,7 @@ def waiting_log(train, settings=SCRIPTS, *, steps=None, link_s=0.0, unmeasured=N
     experiment = parse({"devices": devices, "radio": {"kind": "ideal"}} | settings, source="test")
     ready = {device: make_ready(device, flops_per_sample=1e9) for device in range(devices)}
     pids = start.pop("pids", {device: 1 + device for device in ready})
-    start = {"run_id": "r", "correction_step": 0.0, "uses_gpus": None, "at_sites": True} | start
+    start = {"run_id": "r", "correction_step": 0.0, "at_sites": True} | start
     started = start_event(experiment, lay_out(experiment), ready, pids, startup_wall_s=0.0, **start)
     events = [with_notes(started, experiment, None, ())]
     for round_ in range(rounds):

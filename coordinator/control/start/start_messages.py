@@ -169,6 +169,7 @@ class StartMessages:
                     incarnation=neighbour.incarnation,
                     address=ready.address if ready else "",
                     public_key=ready.public_key if ready else None,
+                    processor=ready.processor if ready else "",
                     relay_ticket=self._ticket(member.ready, ready),
                     weight=link.weight,
                     mean_snr_db=link.mean_snr_db,

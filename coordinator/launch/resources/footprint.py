@@ -45,7 +45,7 @@ STANDALONE_BYTES = 330 * MIB
 """The same for a device that was not forked, as in a container or under torchrun: measured 280 MiB, plus
 mapped files of torch."""
 CUDA_BUILD_BYTES = 400 * MIB
-"""What torch's build with CUDA adds to that: its imports alone took 708 MiB, with Python 3.14."""
+"""What torch's build with CUDA adds to that, or to the fork server, even if no GPU is used."""
 CUDA_HOST_BYTES = 1024 * MIB
 """Memory of the host for a process on a GPU: driver, context, and kernels of cuBLAS and cuDNN. Assumed."""
 TRANSFORMERS_BYTES = 150 * MIB
@@ -142,6 +142,7 @@ def footprint(experiment: Experiment, survey: Sizes | None) -> Footprint:
     threads = DEVICE_THREADS + experiment.runtime.torch_threads - 1
     frozen_bytes = survey.frozen_bytes if survey else 0
     frozen_bytes += TRANSFORMERS_BYTES * bool(experiment.pretrained_network)  # also once on a host
+    torch_bytes = FORK_SERVER_BYTES + CUDA_BUILD_BYTES * bool(survey and survey.torch_cuda)
     return Footprint(
         devices=experiment.devices,
         num_processes=num_workers(experiment),
@@ -153,10 +154,10 @@ def footprint(experiment: Experiment, survey: Sizes | None) -> Footprint:
         worker_bytes=_process_bytes(experiment, survey, max(survey.num_samples))
         if survey and size > 1
         else 0,
-        shared_bytes=COORDINATOR_BYTES + FORK_SERVER_BYTES + _mapped_bytes(experiment, survey) + frozen_bytes,
+        shared_bytes=COORDINATOR_BYTES + torch_bytes + _mapped_bytes(experiment, survey) + frozen_bytes,
         frozen_bytes=frozen_bytes,
         forked_bytes=FORKED_BYTES,
-        cuda_bytes=0 if experiment.resources.gpus in ("auto", "none") else CUDA_BUILD_BYTES + CUDA_HOST_BYTES,
+        cuda_bytes=(CUDA_BUILD_BYTES + CUDA_HOST_BYTES) * experiment.resources.requests_gpus,
         device_bytes=_device_bytes(experiment, survey, degrees, size) if survey else None,
         peak_bytes=device_peak_bytes(experiment, survey, degrees) if survey else 0,
         disk_bytes=_disk_bytes(experiment, survey, links) if isinstance(survey, Survey) else None,
@@ -166,6 +167,7 @@ def footprint(experiment: Experiment, survey: Sizes | None) -> Footprint:
 def device_peak_bytes(experiment: Experiment, sizes: Sizes, degrees: Sequence[int]) -> int:
     """Return the peak resident memory of the largest device, on the CPU in a process of its own."""
     common = STANDALONE_BYTES + sizes.frozen_bytes + TRANSFORMERS_BYTES * bool(experiment.pretrained_network)
+    common += CUDA_BUILD_BYTES * bool(sizes.torch_cuda)
     return common + _mapped_bytes(experiment, sizes) + max(_device_bytes(experiment, sizes, degrees, 1))
 
 
@@ -182,17 +184,17 @@ def memory_limit_bytes(container_bytes: int) -> int:
 
 def task_limit_bytes(experiment: Experiment, run: Footprint, survey: Survey) -> int:
     """Return the memory limit of a device that uses the surveyed torch, as a task of Slurm does."""
-    return memory_limit_bytes(max(run.container_bytes) - run.cuda_bytes + _cuda_bytes(experiment, survey))
+    cuda_bytes = CUDA_BUILD_BYTES * bool(survey.torch_cuda) + _cuda_host_bytes(experiment)
+    return memory_limit_bytes(max(run.container_bytes) - run.cuda_bytes + cuda_bytes)
 
 
-def run_limit_bytes(experiment: Experiment, run: Footprint, survey: Survey) -> int:
-    """Return the memory limit of a whole run on one host that uses the surveyed torch."""
-    return memory_limit_bytes(run.memory_bytes + _cuda_bytes(experiment, survey, run.num_processes))
+def run_limit_bytes(experiment: Experiment, run: Footprint) -> int:
+    """Return the memory limit of a whole run on one host."""
+    return memory_limit_bytes(run.memory_bytes + run.num_processes * _cuda_host_bytes(experiment))
 
 
-def _cuda_bytes(experiment: Experiment, survey: Survey, num_processes: int = 1) -> int:
-    uses_gpus = experiment.resources.gpus not in ("auto", "none")
-    return CUDA_BUILD_BYTES * bool(survey.torch_cuda) + CUDA_HOST_BYTES * num_processes * uses_gpus
+def _cuda_host_bytes(experiment: Experiment) -> int:
+    return CUDA_HOST_BYTES * experiment.resources.requests_gpus
 
 
 def most_neighbours(experiment: Experiment) -> int:

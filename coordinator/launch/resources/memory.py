@@ -50,7 +50,7 @@ def study_limit_bytes(experiment: Experiment, trials: Trials, *, chooses_workers
         uses_workers = not trials.ask(measure_for_workers, experiment).shared
     if uses_workers:
         experiment = with_worker_size(experiment, experiment.devices)
-    return run_limit_bytes(experiment, footprint(experiment, found), found)
+    return run_limit_bytes(experiment, footprint(experiment, found))
 
 
 def suggest_workers(experiment: Experiment) -> None:

@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources.gpus import VISIBLE, Seen, query_gpus
 from coordinator.launch.resources.host_share import WHOLE_HOST, HostShare
-from coordinator.launch.resources.placement import candidates, place_in_share, share_out, without_gpus
+from coordinator.launch.resources.placement import candidates, place_in_share, share_out
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.resolve import parse
@@ -40,13 +40,11 @@ class ScriptGpus(BaseModel):
 def choose_gpus(experiment: Experiment, seen: Seen, share: HostShare = WHOLE_HOST) -> ScriptGpus:
     """Spread the scripts over the GPUs that were found; raises BadInput."""
     chosen = candidates(experiment, seen)
-    if chosen:
-        placement = place_in_share(share, chosen, partial(share_out, experiment))
-    else:
-        placement = without_gpus(experiment, seen)
+    if not chosen:  # there may be GPUs that nvidia-smi lacks; a script without one warns of that itself
+        return ScriptGpus(visible=() if experiment.may_use_gpus else ("",) * experiment.devices)
+    placement = place_in_share(share, chosen, partial(share_out, experiment))
     uuids: dict[int | None, str] = {gpu.index: gpu.uuid for gpu in chosen}
-    is_decided = chosen or not experiment.may_use_gpus  # else there may be GPUs that nvidia-smi lacks
-    visible = tuple(uuids.get(index, "") for index in placement.gpus) if is_decided else ()
+    visible = tuple(uuids.get(index, "") for index in placement.gpus)
     return ScriptGpus(visible=visible, lines=placement.lines, warnings=placement.warnings)
 
 

@@ -57,11 +57,6 @@ class ScriptLauncher:
     relay: ClassVar = ""
     starts_devices: ClassVar = True
 
-    @property
-    def gives_gpus(self) -> bool:
-        """Whether the copies of the last run were each given a GPU."""
-        return any(self._gpus.visible)
-
     def keys(self) -> tuple[Keys | None, JoinKey | None]:
         """Return new keys."""
         return (None, None) if self.insecure else new_keys()

@@ -63,13 +63,16 @@ class ResumePoint:
         """Whether the log goes on, instead of beginning anew."""
         return self.rounds > 0 or self.is_open
 
-    def resumed(self, *, pids: tuple[int, ...], absent: tuple[int, ...] = ()) -> Resumed:
+    def resumed(
+        self, *, pids: tuple[int, ...], absent: tuple[int, ...] = (), processors: tuple[str, ...] = ()
+    ) -> Resumed:
         """Return the event that records a resume from here."""
         return Resumed(
             round=self.rounds,
             pids=pids,
             returned=tuple(device for device in self.returned if device not in absent),
             absent=absent,
+            processors=processors,
             faults_from=tuple(start.faults_from for _, start in sorted(self.devices.items())),
             resets_corrections=any(start.anew for start in self.devices.values()),
         )

@@ -82,7 +82,9 @@ class Started(Message):
     correction_step: float = 0.0
     """Step size of exact diffusion; 0 without it, and in logs of earlier releases."""
     uses_gpus: bool | None = None
-    """Whether the coordinator has placed devices on GPUs; None if devices choose, and in earlier logs."""
+    """Whether any model is on a GPU. Before format 10: whether the coordinator had assigned GPUs, or None."""
+    processors: tuple[str, ...] = ()
+    """Where the model of each device is: `cpu`, or its GPUs; empty in logs before format 10."""
     staleness_rounds: NonNegativeInt = 0
     """Largest age of a mixed frame; 0 in logs before format 5."""
     has_script: bool = False
@@ -139,6 +141,8 @@ class Resumed(Message):
     """Whether corrections were reset, since the checkpoints may have seen a death or a missing frame."""
     absent: tuple[NonNegativeInt, ...] = ()
     """Devices without which the run continues, until they join."""
+    processors: tuple[str, ...] = ()
+    """Where the model of each device is from now on; empty in logs before format 10."""
 
 
 class Consensus(Message):

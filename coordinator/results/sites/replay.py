@@ -14,7 +14,7 @@ from math import inf
 from coordinator.results.folder.resume_point import find_planned_kill
 from coordinator.results.folder.round_log import RoundLog
 from coordinator.results.folder.run_folder import RunFolder
-from coordinator.results.folder.start_event import as_weights, with_notes
+from coordinator.results.folder.start_event import as_weights, uses_gpus, with_notes
 from coordinator.results.log.events import (
     DataChanged,
     Died,
@@ -110,8 +110,11 @@ class Replay:
         devices = range(self._experiment.devices)
         first = {device: processes[0].header for device, processes in self._processes.items()}
         present = {d: first[d] for d in first if next(self._steps(d)).round == self._first_round}
+        own = {d: "".join(header.started.processors) for d, header in first.items()}  # a site knows no others
         return first[min(present)].started.model_copy(
             update={
+                "processors": tuple(own.get(d, "") for d in devices) if any(own.values()) else (),
+                "uses_gpus": uses_gpus(own.values()),
                 "pids": tuple(present[d].started.pids[d] if d in present else 0 for d in devices),
                 "addresses": tuple(present[d].started.addresses[d] if d in present else "" for d in devices),
                 "num_samples": tuple(

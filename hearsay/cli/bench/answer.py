@@ -18,7 +18,7 @@ from hearsay.cli.bench.period import misses_checkpoints
 from hearsay.cli.bench.prediction import OVERLAP
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Prediction, middle, over_limit
 from hearsay.cli.bench.table import LOCK_MARK, LOCK_NOTE, milliseconds, or_dash, print_details
-from protocol.wording import duration
+from protocol.wording import count, duration
 
 MIN_CHECKPOINTS_SHARE = 0.005
 """Checkpoints get a column from this share of a round on, which is shown as 1 %."""
@@ -40,7 +40,8 @@ def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: 
     else:
         for warning in record.warnings:
             console.print(Text(warning))
-    console.print(Text(title(record)), answer_table(record))
+    cores = f", {count(record.environment.num_cores, 'core')}" if made.launcher.starts_devices else ""
+    console.print(Text(title(record) + cores), answer_table(record))
     if any(case.bound_by_interpreter_lock for case in record.cases) and not details:
         console.print(Text(LOCK_NOTE))
     console.print()
@@ -135,7 +136,7 @@ def _traits(record: CaseRecord) -> dict[str, str]:
         "devices": str(case.devices),
         "params": case.params,
         "method": case.method,
-        "processor": case.processor,
+        "processor": record.processor,
         "transport": case.transport + (LOCK_MARK if record.bound_by_interpreter_lock else ""),
         "radio": case.radio,
         "launcher": case.launcher,

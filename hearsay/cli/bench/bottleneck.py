@@ -170,7 +170,7 @@ def _evaluation_lead_s(measurement: Measurement, experiment: Experiment) -> floa
 
 
 def _faster_training(case: CaseRecord, experiment: Experiment, num_cores: int | None) -> Iterator[_Remedy]:
-    if _uses_gpus(case, experiment):
+    if _has_gpus(case):
         if experiment.has_script:
             yield _Remedy("speed up the script's steps, for example with torch.autocast")
         elif experiment.training.precision == "float32":
@@ -248,7 +248,7 @@ def _straggler_of_run(measurement: Measurement) -> int | None:
 
 def _lacks_cores(case: CaseRecord, experiment: Experiment, num_cores: int) -> bool:
     """Say whether more threads compute than there are cores, and keep these busy."""
-    if _num_threads(experiment) <= num_cores or _uses_gpus(case, experiment):
+    if _num_threads(experiment) <= num_cores or _has_gpus(case):
         return False
     busy_cores = experiment.devices * middle(case, lambda m: (m.device_cpu_s or 0) / m.all_devices.round.mean)
     return busy_cores >= BUSY_SHARE * num_cores
@@ -258,11 +258,6 @@ def _num_threads(experiment: Experiment) -> int:
     """Return how many threads of all devices can compute at a time."""
     num_processes = -(-experiment.devices // worker_size(experiment))
     return num_processes * experiment.runtime.torch_threads
-
-
-def _uses_gpus(case: CaseRecord, experiment: Experiment) -> bool:
-    """Say whether the devices are known to compute on GPUs; a script may ignore the one that it is given."""
-    return case.case.needs_gpus if experiment.has_script else _has_gpus(case)
 
 
 def _has_gpus(case: CaseRecord) -> bool:

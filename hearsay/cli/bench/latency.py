@@ -31,7 +31,8 @@ from hearsay.cli.bench.record import RECORD, BenchRecord, CaseRecord, Environmen
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.extras import require_torch
-from protocol.host.system import num_cores, total_memory_bytes
+from protocol.host.system import busy_cores, num_cores, total_memory_bytes
+from protocol.wording import name_devices
 
 PICTURE = "bench.png"
 BASELINE_TIMEOUT_WALL_S = 1800.0
@@ -87,7 +88,7 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
     first = request.experiments[request.cases[0]]
     record = BenchRecord(
         began=datetime.now(UTC).isoformat(timespec="seconds"),
-        environment=describe_environment(first.runtime.torch_threads),
+        environment=describe_environment(first.runtime.torch_threads, is_local=bench.launcher.starts_devices),
         file=str(request.file.absolute()) if request.file else "",
         command=request.script.record().command if request.script else (),
         overrides=request.overrides,
@@ -130,6 +131,12 @@ def _measured(bench: Bench, record: BenchRecord, step: Step) -> BenchRecord:
         raise Interrupted
     if isinstance(step.what, Case):
         measured = _measure_case(bench, step.what, step.repeat)
+        on_cpu = [device for device, name in enumerate(measured.measurement.processors) if name == "cpu"]
+        if on_cpu and step.what.processor == "gpu":
+            raise BadInput(
+                f"--processor gpu: the model of {name_devices(on_cpu)} is on the CPU; move it to a "
+                "GPU, or use --processor cpu"
+            )
         wanted = bench.request.experiments[step.what]
         measured = _projected(measured, wanted, record)
         return record.model_copy(update={"cases": _with_case(record.cases, step.what, wanted, measured)})
@@ -190,8 +197,8 @@ def _with_limits(sizes: tuple[SizeRecord, ...], size: Size, limits: Limits) -> t
     return tuple(SizeRecord(size=size, limits=found) for size, found in before.items())
 
 
-def describe_environment(torch_threads: int) -> Environment:
-    """Return the processor, memory, versions and load of this machine."""
+def describe_environment(torch_threads: int, *, is_local: bool) -> Environment:
+    """Return the processor, memory, versions and load of this machine; is_local: no devices are external."""
     return Environment(
         machine=describe_machine(),
         versions=f"{describe_versions()}, pyzmq {version('pyzmq')}",
@@ -199,6 +206,7 @@ def describe_environment(torch_threads: int) -> Environment:
         memory_bytes=total_memory_bytes(),
         torch_threads=torch_threads,
         load_before=os.getloadavg()[0],
+        busy_cores=busy_cores() if is_local else None,  # external devices may be starting on this host
     )
 
 

@@ -4,7 +4,7 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
@@ -25,7 +25,6 @@ from hearsay.cli.bench.record import Measurement
 from hearsay.cli.bench.rounds import after_warmup, times
 from hearsay.cli.bench.traffic import Traffic, traffic_of
 from hearsay.deploy.compose_input import ComposeInput
-from hearsay.deploy.images import wants_gpus
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.benchmarking import benchmarking
@@ -73,10 +72,7 @@ def measure_script(
         if interrupt.count and not probe.has_all_rounds:
             raise Interrupted
         _require_all_rounds(outcome, probe, rounds)
-        measured = _read(outcome, wanted, probe, repeat, rounds)
-    return replace(
-        measured, measurement=measured.measurement.model_copy(update={"uses_gpus": launcher.gives_gpus})
-    )
+        return _read(outcome, wanted, probe, repeat, rounds)
 
 
 class _Stop(Interrupt):
@@ -155,9 +151,7 @@ def measure_script_in_containers(
     with run_folder(folder) as place:
         outcome = run_in_containers(wanted, source, place, interrupt, lambda run_dir: replay(run_dir).is_over)
         _require_all_rounds(outcome, replay(outcome.folder), rounds)
-        measured = _read(outcome, wanted, None, repeat, rounds)
-    uses_gpus = wants_gpus(wanted)
-    return replace(measured, measurement=measured.measurement.model_copy(update={"uses_gpus": uses_gpus}))
+        return _read(outcome, wanted, None, repeat, rounds)
 
 
 def cold_startup_wall_s(wanted: Experiment, folder: Path, interrupt: Interrupt) -> float:
@@ -230,6 +224,7 @@ def _read(
         device_cpu_s=usage.devices_cpu_s / summary.devices if usage and sees_devices else None,
         coordinator_cpu_s=usage.coordinator_cpu_s if usage else None,
         uses_gpus=outcome.history.started.uses_gpus,
+        processors=outcome.history.started.processors,
         round_period_wall_s=period.wall_s,
         evaluation_wall_s=period.evaluation_wall_s,
         local_steps=period.num_steps,

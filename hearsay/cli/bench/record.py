@@ -15,10 +15,13 @@ from protocol.errors import BadInput
 from protocol.former_fields import WithFormerNames, former_name
 from protocol.stored.reading import stored_bench
 from protocol.wire.messages.from_device import Way
+from protocol.wording import count
 
 MAX_BASELINE_SPREAD = 0.2
 """Largest share by which the baseline's longest repeat may exceed its shortest. The baseline is always the
 same program, so its variation is that of the machine; and a comparison should find differences of 20 %."""
+MAX_BUSY_SHARE = 0.4
+"""Largest share of the cores that other programs may use; one busy program on two cores exceeds it."""
 
 RECORD = "bench.json"
 VERSION: Final = 2
@@ -39,6 +42,13 @@ class Environment(Strict):
     """Threads of each device and of the baseline."""
     load_before: float
     """Load average of the minute before the measurement, caused by other processes."""
+    busy_cores: float | None = None
+    """Cores that other programs used just before the first run; None for external devices, and up to 0.9."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether other programs took enough of the cores to distort the times."""
+        return (self.busy_cores or 0.0) > MAX_BUSY_SHARE * self.num_cores
 
 
 class Quantiles(Strict):
@@ -98,7 +108,9 @@ class Measurement(Strict):
     """CPU seconds of a round: all threads of a device, mean over devices. None likewise."""
     coordinator_cpu_s: float | None
     uses_gpus: bool | None = None
-    """Whether the devices were given GPUs; None if they chose themselves, as on other hosts."""
+    """Whether any model was on a GPU. Up to release 0.9: whether the devices were given GPUs, or None."""
+    processors: tuple[str, ...] = ()
+    """Where the model of each device was: `cpu`, or its GPUs; missing up to release 0.9."""
     round_period_wall_s: float | None = None
     """From the end of one round to the end of the next, with evaluations and checkpoints, after the warm-up.
     This and the next fields are missing in records of release 0.6 and earlier."""
@@ -152,6 +164,14 @@ class CaseRecord(Strict):
     """Whether a correction, such as an outer step, follows the mixing. None in records of release 0.5 and
     earlier, whose times leave it out."""
     measurements: tuple[Measurement, ...]
+
+    @property
+    def processor(self) -> str:
+        """Where the models were: `cpu`, `gpu`, or `cpu+gpu`; in a record that lacks it, the requested one."""
+        found = {
+            "cpu" if name == "cpu" else "gpu" for one in self.measurements for name in one.processors if name
+        }
+        return "+".join(sorted(found)) or self.case.processor
 
     @property
     def spread(self) -> float:
@@ -223,8 +243,13 @@ class BenchRecord(Strict):
 
     @property
     def noise_warnings(self) -> list[str]:
-        """Warnings about times that varied too much between repeats."""
+        """Warnings about a busy host, and about times that varied too much between repeats."""
         said = []
+        if (host := self.environment).is_busy:
+            said.append(
+                f"BUSY: other programs were using {host.busy_cores:.1f} of {count(host.num_cores, 'core')}, "
+                "so the times are too long and the bottleneck may be wrong; measure again on an idle host"
+            )
         if noisy := [record for record in self.sizes if record.spread > MAX_BASELINE_SPREAD]:
             worst = max(noisy, key=lambda record: record.spread)
             said.append(

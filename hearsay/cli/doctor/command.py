@@ -40,9 +40,9 @@ def doctor(
         bool,
         typer.Option(
             "--gpus",
-            help="Test the GPUs instead, without FILE: two devices train for six rounds on the CPU, on each "
-            "GPU, and over NCCL. The exit code is 1 without a GPU, or if a run fails, takes over 90 "
-            "s, or differs from the CPU's parameters by over 0.0001.",
+            help="Test the GPUs instead, without FILE: print all versions, and train for six rounds on the "
+            "CPU, on each GPU, twice with a CNN, and over NCCL between all GPUs. The exit code is 1 without "
+            "a GPU, or if a run fails, does not repeat, or differs from the CPU's parameters by over 0.0001.",
         ),
     ] = False,
 ) -> None:
@@ -84,7 +84,8 @@ def doctor(
 
 def diagnosis_tables(diagnosis: Diagnosis) -> list[RenderableType]:
     """Return the table of launchers, how many devices fit, and the table of checks."""
-    checks = Table(title=f"{diagnosis.experiment}, {diagnosis.devices} devices", title_justify="left")
+    title = f"{diagnosis.experiment}, {diagnosis.devices} devices" if diagnosis.launchers else None
+    checks = Table(title=title, title_justify="left")
     for name in ("check", "status", "result", "remedy"):
         checks.add_column(name, no_wrap=name in ("check", "status"), overflow="fold")
     for finding in diagnosis.findings:

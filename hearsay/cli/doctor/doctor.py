@@ -14,9 +14,9 @@ from coordinator.results.models import Frozen
 from hearsay.cli.doctor import capacity, clusters, containers, software
 from hearsay.cli.doctor.facts import Facts
 from hearsay.cli.doctor.finding import Finding
-from hearsay.cli.doctor.gpu_runs import compare_with_cpu
+from hearsay.cli.doctor.gpu_runs import check_gpus
 from hearsay.cli.doctor.launchers import INSTALLED, NAMES, ON_THIS_MACHINE, Launcher
-from hearsay.cli.doctor.probe import probe
+from hearsay.cli.doctor.probe import ask_with_survey, probe, read_survey
 from hearsay.cli.doctor.trial import trial
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
@@ -68,7 +68,8 @@ def examine(
 
 def examine_gpus(interrupt: Interrupt) -> Diagnosis:
     """Train on the GPUs of this machine; raises Interrupted after a signal."""
-    findings = tuple(compare_with_cpu(query_gpus(os.environ, interrupt), interrupt))
+    survey, fault = read_survey(ask_with_survey(load(QUICKSTART), {}, interrupt))
+    findings = tuple(check_gpus(query_gpus(os.environ, interrupt), survey, fault, interrupt))
     return Diagnosis(
         experiment="gpus",
         devices=2,

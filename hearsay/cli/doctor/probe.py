@@ -57,13 +57,8 @@ def probe(
     Raises BadInput for an experiment that every machine would refuse, Interrupted after a signal.
     """
     software = probe_software()
-    with TemporaryDirectory() as folder:
-        file = Path(folder) / "experiment.toml"
-        file.write_text(dump(experiment), encoding="utf-8")
-        device = Command((sys.executable, "-m", "node", "--survey", str(file)), SURVEY_WALL_S)
-        cluster = {"cluster": clusters.COMMANDS[launcher]} if launcher in clusters.COMMANDS else {}
-        with Commands.started(COMMANDS | {"device": device} | cluster) as commands:
-            answers = commands.answers(interrupt)
+    cluster = {"cluster": clusters.COMMANDS[launcher]} if launcher in clusters.COMMANDS else {}
+    answers = ask_with_survey(experiment, COMMANDS | cluster, interrupt)
     survey, fault = read_survey(answers)
     seen = parse_gpus(answers.get("gpus"), os.environ)
     if survey and experiment.may_use_gpus:
@@ -80,6 +75,18 @@ def probe(
         survey_fault=fault,
         trial_fault=run_trial(experiment, interrupt) if survey and launcher != "kubernetes" else None,
     )
+
+
+def ask_with_survey(
+    experiment: Experiment, others: dict[str, Command], interrupt: Interrupt
+) -> dict[str, Answer]:
+    """Run the survey of a device beside other commands; raises Interrupted after a signal."""
+    with TemporaryDirectory() as folder:
+        file = Path(folder) / "experiment.toml"
+        file.write_text(dump(experiment), encoding="utf-8")
+        device = Command((sys.executable, "-m", "node", "--survey", str(file)), SURVEY_WALL_S)
+        with Commands.started(others | {"device": device}) as commands:
+            return commands.answers(interrupt)
 
 
 def read_survey(answers: Mapping[str, Answer]) -> tuple[Survey | None, str]:

@@ -120,12 +120,8 @@ def gpus(experiment: Experiment, survey: Survey | None, seen: Seen) -> Finding:
     found += (
         f", enough for {fits} devices {'of' if together == 1 else f'in workers of {together} and'} {need}"
     )
-    if not survey.torch_cuda:
-        remedy = f"torch {survey.torch} is built without CUDA: install a build with CUDA"
-    elif not survey.num_gpus:
-        remedy = (
-            f"torch (CUDA {survey.torch_cuda}) finds no GPU: update the driver, or install an older torch"
-        )
+    if survey.why_no_gpus:
+        remedy = survey.why_no_gpus
     elif faults := [f"GPU {gpu.index} cannot compute ({gpu.fault})" for gpu in seen.gpus if gpu.fault]:
         found, remedy = "; ".join([found, *faults]), "install a torch that has kernels for it, or free it"
     else:

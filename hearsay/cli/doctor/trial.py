@@ -28,17 +28,19 @@ def run_trial(experiment: Experiment, interrupt: Interrupt) -> str:
     """
     transport = "gloo" if experiment.transport.kind == "nccl" else experiment.transport.kind
     with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-        return run_once(SETTINGS.format(transport=transport), Path(folder), interrupt)
+        return run_once(SETTINGS.format(transport=transport), Path(folder), interrupt, TRIAL_WALL_S)
 
 
-def run_once(settings: str, folder: Path, interrupt: Interrupt) -> str:
-    """Run two devices within TRIAL_WALL_S, into `run` in a folder; return why that failed, or nothing."""
+def run_once(settings: str, folder: Path, interrupt: Interrupt, wall_s: float, **variables: str) -> str:
+    """Run at least two devices, into `run` in a folder; return why that failed, or nothing."""
     file, out = folder / "trial.toml", folder / "run"
     file.write_text(settings, encoding="utf-8")
+    # A run that is killed leaves files in these places.
+    variables |= dict.fromkeys(("XDG_STATE_HOME", "TMPDIR"), str(folder))
     run = Command(
         (sys.executable, "-P", "-m", "coordinator", "run", str(file), "--out", str(out), "--no-figure"),
-        TRIAL_WALL_S,
-        dict.fromkeys(("XDG_STATE_HOME", "TMPDIR"), str(folder)),  # a run that is killed leaves files there
+        wall_s,
+        variables,
     )
     with Commands.started({"run": run}) as commands:
         answer = commands.answers(interrupt).get("run")
@@ -46,7 +48,8 @@ def run_once(settings: str, folder: Path, interrupt: Interrupt) -> str:
         return "no process can be started"
     if answer.fault:
         reason = answer.fault.removeprefix("hearsay: ").partition(f"; see {folder}")[0]
-        return "; ".join([reason, *_last_lines(out)])
+        others = (line for line in _last_lines(out) if line.removeprefix("node: ") not in reason)
+        return "; ".join([reason, *others])
     if len(list(out.glob("device-*.safetensors"))) < 2:  # a run succeeds with those that are left
         return "; ".join(["a device was lost", *_last_lines(out)])
     return ""

@@ -12,6 +12,7 @@ from torch.optim import Optimizer
 
 from node.control.control import Terminated
 from node.host.checkpoint import State
+from node.host.processor import name_processors
 from node.script.checks.replicas import Replicas
 from node.script.first_rank.link import RankLink
 from node.script.first_rank.tensors import RankTensors, ScatteredBias
@@ -28,6 +29,7 @@ from node.script.weights import as_size
 from protocol.errors import BadInput, HearsayError
 from protocol.host.notes import warn
 from protocol.stored.version import FORMAT
+from protocol.wording import first_few
 
 _JOIN = "hearsay.join()"
 _FIRST_STEP = "optimiser.step()"
@@ -78,6 +80,8 @@ class RankRounds:
         self.tensors = RankTensors(link, as_module(arguments.model), state)
         self.num_samples = None if arguments.num_samples is None else as_size(arguments.num_samples)
         """The training samples of this rank; after `meet`, the first rank has their sum."""
+        self.processor = name_processors(p.device for p in self.tensors.module.parameters())
+        """Where this rank's model is; after `meet`, the first rank has the processors of all."""
         self.round = 0
         self._steps_in_round = 0
         self.is_last_step_due = False
@@ -97,7 +101,7 @@ class RankRounds:
 
     def meet(self) -> None:
         """Enter `join` with the other ranks, which return from here only once the device is in the run."""
-        own = [self.tensors.layout(), self.num_samples]
+        own = [self.tensors.layout(), self.num_samples, self.processor]
         if not self._link.is_first:
             with plain_torch():
                 info, self.round = self._link.follow(_JOIN, own, self._handlers)
@@ -105,7 +109,7 @@ class RankRounds:
             position = Position(self.info.device, self.info.sharding, self.group.rank, self.group.size)
             shard_record().confirm(position, may_be_whole=True)
             return
-        layouts, sizes = zip(*self._link.begin_call(_JOIN, own), strict=True)
+        layouts, sizes, processors = zip(*self._link.begin_call(_JOIN, own), strict=True)
         for rank, layout in enumerate(layouts):
             for here, there in zip_longest(layouts[0], layout, fillvalue="no further tensor"):
                 if here != there:
@@ -114,6 +118,7 @@ class RankRounds:
                         "on all ranks"
                     )
         self.num_samples = None if None in sizes else sum(sizes)
+        self.processor = first_few(dict.fromkeys(processors), separator=" + ")
 
     def prepare(self, names: Sequence[str], num_biased_steps: int) -> ScatteredBias:
         """Tell all ranks the averaged parameters, and how many steps of a round may get a bias."""

@@ -41,3 +41,8 @@ class Resources(Section):
     devices_per_process: OrAuto[Annotated[int, Field(ge=1, le=MAX_DEVICES)]] = 1
     """Number of devices that take turns in one worker process, where they share data and frozen weights.
     Results do not change. `auto`: one worker per GPU, or else per core; on clusters, 32 devices in each."""
+
+    @property
+    def requests_gpus(self) -> bool:
+        """Whether the user asks for GPUs, by `all` or a list."""
+        return self.gpus not in ("auto", "none")

@@ -138,6 +138,8 @@ class Neighbour(Message):
     """The same for this device's slot, at the neighbour."""
     update_weight: PositiveFloat = 1.0
     """For a server: as in the `Ready` of this client."""
+    processor: str = ""
+    """As in its `Ready`."""
 
 
 class TreePosition(Message):

@@ -131,6 +131,8 @@ class Ready(Message):
     network: str = ""
     """Network namespace; devices in the same namespace reach each other by loopback addresses."""
     schema_hash: str
+    processor: Annotated[str, Field(pattern="^[ -~]{0,2000}$")] = ""
+    """Where the model is: `cpu`, or its GPUs, each as in `cuda:0 (NVIDIA L4, GPU-5e1c07aa)`."""
     num_parameters: int
     unshared_bytes: NonNegativeInt = 0
     """Local and frozen tensors, which the device's files may contain besides x."""

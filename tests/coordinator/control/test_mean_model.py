@@ -51,7 +51,7 @@ class Played:
     def __init__(self, path):
         self.roster = roster = started(3)
         ready, pids = {m.device: m.ready for m in roster.members}, dict.fromkeys(range(3), 1)
-        known = {"run_id": "run-1", "correction_step": 0, "uses_gpus": False, "startup_wall_s": 0}
+        known = {"run_id": "run-1", "correction_step": 0, "startup_wall_s": 0}
         self.run = History([start_event(roster.experiment, roster.network, ready, pids, **known)])
         self.folder = SimpleNamespace(path=path, history=self.run, is_taken_over=False)
         self.begin()

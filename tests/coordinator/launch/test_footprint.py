@@ -8,12 +8,15 @@ import pytest
 
 from coordinator.launch.resources.footprint import (
     COORDINATOR_BYTES,
+    CUDA_BUILD_BYTES,
     FOLDER_BYTES,
     FORK_SERVER_BYTES,
     FORKED_BYTES,
     STANDALONE_BYTES,
     TURN_BYTES,
     footprint,
+    memory_limit_bytes,
+    run_limit_bytes,
 )
 from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
@@ -91,6 +94,14 @@ def test_vectors_with_buckets(aggregation, first, last):
     run = footprint(experiment, SURVEY.model_copy(update={"num_parameters": 2 * 10**9}))
     assert [run.device_bytes[device] / 8e9 for device in (0, 3)] == pytest.approx([first, last], abs=0.02)
     assert run.peak_bytes == max(run.container_bytes)
+
+
+def test_cuda_build_counts_once_and_not_in_images():
+    experiment, with_cuda = Experiment(devices=4), SURVEY.model_copy(update={"torch_cuda": "13.0"})
+    plain, run = footprint(experiment, SURVEY), footprint(experiment, with_cuda)
+    assert run.memory_bytes - plain.memory_bytes == run.peak_bytes - plain.peak_bytes == CUDA_BUILD_BYTES
+    assert run.container_bytes == plain.container_bytes
+    assert run_limit_bytes(experiment, run) == memory_limit_bytes(run.memory_bytes)
 
 
 def test_plan_and_doctor_predict_the_same(small):

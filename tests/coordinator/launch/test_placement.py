@@ -230,15 +230,18 @@ def test_auto_falls_back_to_the_cpu():
     assert line.endswith("1 on GPU 0 (0.70 GiB free): devices compute on the CPU")
 
 
-def test_torch_without_cuda():
-    made = place(run_of(2, "auto"), (gpu(0, 50),), surveyed(num_gpus=0))
+def test_torch_that_cannot_start_cuda():
+    survey = surveyed(num_gpus=0).model_copy(update={"why_no_gpus": "the driver is too old; update it"})
+    made = place(run_of(2, "auto"), (gpu(0, 50),), survey)
     assert made.gpus == (None, None)
-    assert made.warnings == (
-        "torch can use 0 of the GPUs that nvidia-smi lists (is it a build with CUDA?): devices "
-        "compute on the CPU",
-    )
-    with pytest.raises(BadInput, match=r"is it a build with CUDA\?\); use fewer"):
-        place(run_of(2, "all"), (gpu(0, 50),), surveyed(num_gpus=0))
+    assert made.warnings == ("devices compute on the CPU: the driver is too old; update it",)
+    with pytest.raises(BadInput, match=r"^the driver is too old; update it$"):
+        place(run_of(2, "all"), (gpu(0, 50),), survey)
+
+
+def test_torch_that_sees_fewer_gpus():
+    with pytest.raises(BadInput, match=r"^torch can use 1 of the GPUs that nvidia-smi lists; "):
+        place(run_of(2, "all"), (gpu(0, 50), gpu(1, 50)), surveyed(num_gpus=1))
 
 
 OLD = replace(gpu(0, 50), fault="no kernel image")
@@ -468,9 +471,9 @@ def test_run_with_an_unusable_gpu(hearsay, small, tmp_path, monkeypatch, has_sit
     refused = hearsay(file, "resources.gpus=[0]", out="refused")
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
-    line = "torch can use 0 of the GPUs that nvidia-smi lists (is it a build with CUDA?)"
-    assert f"{line}: devices compute on the CPU" in json.loads(stdout)["warnings"]
+    line = f"torch {torch.__version__} is built without CUDA; install a build with CUDA"
+    assert f"devices compute on the CPU: {line}" in json.loads(stdout)["warnings"]
     code, stdout, stderr = refused.finish()
     assert (code, stdout) == (EXIT_BAD_INPUT, "")
-    assert stderr == f"hearsay: {line}; use fewer devices, other resources.gpus, or none\n"
+    assert stderr == f"hearsay: {line}\n"
     assert not refused.out.exists()

@@ -30,7 +30,7 @@ SCRIPTS = Experiment(devices=2, graph={"kind": "complete"}, training={"loop": "s
 def run_of(*logged, experiment=SCRIPTS):
     """Return the events of a run in which each device logs these metrics in its rounds."""
     ready, pids = {k: make_ready(k) for k in (0, 1)}, {0: 1, 1: 2}
-    rest = {"run_id": "run-1", "correction_step": 0.0, "uses_gpus": None, "startup_wall_s": 0.0}
+    rest = {"run_id": "run-1", "correction_step": 0.0, "startup_wall_s": 0.0}
     events = [start_event(experiment, lay_out(experiment), ready, pids, **rest)]
     for device, rounds in enumerate(logged):
         events += [make_report(device, k, loss=None, metrics=one) for k, one in enumerate(rounds)]

@@ -88,6 +88,24 @@ def test_packet_loss_in_the_live_view(settings, lost, is_shown, is_terminal):
     assert ("packets lost" in text.getvalue()) == is_shown
 
 
+@pytest.mark.parametrize(
+    ("processors", "lines"),
+    [
+        ((), []),
+        (("cpu", "cpu"), ["the CPU: all devices"]),
+        (("cuda:1", "", "cpu", "cuda:1"), ["cuda:1: devices 0, 3", "the CPU: device 2"]),
+    ],
+)
+def test_processors_in_the_live_view(processors, lines):
+    experiment, [started, *_] = log_of({})
+    text = StringIO()
+    with LiveView(Console(file=text), experiment, "run") as view:
+        view.show(started.model_copy(update={"processors": processors}))
+    assert [line for line in text.getvalue().splitlines() if "computing" in line] == [
+        f"computing on {line}" for line in lines
+    ]
+
+
 def test_figure_of_sites():
     _, events = log_of(SITES)
     figure = draw_report({"run": history(events)}, title="sites")

@@ -402,6 +402,7 @@ def bench(monkeypatch, tmp_path):
         monkeypatch.setattr(latency, "measure_limits", limits)
         monkeypatch.setattr(latency, "measure_run", case)
         monkeypatch.setattr(latency, "warm_up", lambda *experiments: None)
+        monkeypatch.setattr(latency, "busy_cores", lambda: 2.0 if steps else 0.0)  # the steps fill the cores
         monkeypatch.setattr(latency, "cold_startup_wall_s", lambda case, folder, interrupt: 3.0)
         request = parse_request(Options("4", "100k", "zmq", "ideal", rounds="10", repeats="2"))
         made = latency.Bench(request, tmp_path, Interrupt())
@@ -418,6 +419,7 @@ def test_record_keeps_measurement_order(bench, tmp_path):
     assert [limits.repeat for limits in size.limits] == [0, 1]
     assert read(tmp_path / "bench.json") == record
     assert (record.cold_startup_wall_s, record.warmup_rounds) == (3.0, 5)
+    assert record.environment.busy_cores == 0
 
 
 def test_interrupt_keeps_measurements(bench, tmp_path):

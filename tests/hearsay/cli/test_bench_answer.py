@@ -180,11 +180,30 @@ def test_idle_cores_are_no_bottleneck(stages):
 
 def test_script_need_not_use_the_gpu_that_it_sees():
     wanted = load(TomlText("devices = 4"), notes=False, for_script=True)
-    runs = [run_of(*[TRAINS] * 4, uses_gpus=True)]
-    assert "4 devices share 2 cores" in bottleneck(make_case(CASES[0], runs), wanted, 2).text
-    assert "autocast" not in bottleneck(make_case(CASES[0], runs), wanted, 8).text
-    on_gpus = CASES[0].model_copy(update={"processor": "gpu"})
-    assert "torch.autocast" in bottleneck(make_case(on_gpus, runs), wanted, 2).text
+    on_cpu, on_gpus = (make_case(CASES[0], [run_of(*[TRAINS] * 4, uses_gpus=one)]) for one in (False, True))
+    assert "4 devices share 2 cores" in bottleneck(on_cpu, wanted, 2).text
+    assert "autocast" not in bottleneck(on_cpu, wanted, 8).text
+    assert "torch.autocast" in bottleneck(on_gpus, wanted, 2).text
+
+
+@pytest.mark.parametrize(
+    ("processors", "label"),
+    [(("cpu", "cpu"), "cpu"), (("cuda:0", ""), "gpu"), (("cuda:0", "cpu"), "cpu+gpu")],
+)
+def test_title_names_the_real_processor_and_the_cores(printed, processors, label):
+    text = " ".join(
+        printed(make_record([make_case(CASES[0], [run_of(TRAINS, processors=processors)])])).split()
+    )
+    assert f"100k parameters, {label}, zmq, ideal radio, 2 cores " in text
+
+
+@pytest.mark.parametrize(("busy_cores", "is_busy"), [(None, False), (0.3, False), (1.0, True)])
+def test_busy_host_is_named_above_the_verdict(printed, busy_cores, is_busy):
+    record = make_record([make_case(CASES[0], [run_of(TRAINS)])])
+    environment = record.environment.model_copy(update={"busy_cores": busy_cores})
+    text = printed(record.model_copy(update={"environment": environment}))
+    assert text.startswith("BUSY: other programs were using 1.0 of 2 cores") == is_busy
+    assert ("BUSY" in text) == is_busy
 
 
 def test_settings_belong_in_an_own_experiment(printed):

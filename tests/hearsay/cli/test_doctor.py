@@ -267,6 +267,7 @@ def test_generated_data_check():
 
 
 H100 = Gpu(0, "GPU-a", "550.1", 80 * GIB, 80 * GIB, "H100")
+OLD_DRIVER = SURVEY.model_copy(update={"num_gpus": 0, "why_no_gpus": "the driver is too old; update it"})
 
 
 # 90 % of 80 GiB hold 143 devices of 514.2 MiB: 512 for CUDA, and 2.2 for model, data and a batch.
@@ -276,8 +277,7 @@ H100 = Gpu(0, "GPU-a", "550.1", 80 * GIB, 80 * GIB, "H100")
         (Seen(why="no nvidia-smi"), SURVEY, ("green", (), None)),
         (Seen(why="nvidia-smi: no driver", broken=True), SURVEY, ("yellow", (), None)),
         (Seen((H100, H100)), SURVEY, ("green", (), 286)),
-        (Seen((H100,)), SURVEY.model_copy(update={"torch_cuda": ""}), ("yellow", (), 143)),
-        (Seen((H100,)), SURVEY.model_copy(update={"num_gpus": 0}), ("yellow", (), 143)),
+        (Seen((H100,)), OLD_DRIVER, ("yellow", (), 143)),
         (Seen((H100,)), None, ("yellow", (), None)),
     ],
 )
@@ -287,6 +287,12 @@ def test_gpus_check(seen, survey, verdict):
     assert (seen.why or "driver 550.1: H100 (80.0 GiB free)") in finding.found
     if finding.fits:
         assert finding.found.endswith(f"for {finding.fits} devices of {need_of(experiment(), survey)}")
+
+
+def test_old_driver_is_named_in_the_words_of_a_run():
+    assert software.gpus(experiment(), OLD_DRIVER, Seen((H100,))).remedy == OLD_DRIVER.why_no_gpus
+    refused = software.gpus(experiment(resources={"gpus": "all"}), OLD_DRIVER, Seen((H100,)))
+    assert (refused.status, refused.found, refused.remedy) == ("red", "the driver is too old", "update it")
 
 
 def test_gpu_that_failed_its_trial():

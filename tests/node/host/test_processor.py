@@ -4,18 +4,20 @@ import json
 import os
 import subprocess
 import sys
+import warnings
 
 import pytest
 import torch
 
 from node.host import gpu_trial, processor
 from node.host.process_info import TorchrunEnv
-from node.host.processor import CPU, choose_gpu, select_processor
+from node.host.processor import CPU, choose_gpu, name_processors, select_processor, warn_of_unused_gpus
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Device
 from protocol.experiment.sections.resources import Resources
 from protocol.experiment.sections.runtime import Transport
+from protocol.host.notes import take_warnings
 from protocol.wire.messages.from_coordinator import Welcome
 from tests.support import ROOT
 from tests.support.gpu import GPU, StandIn, install
@@ -217,3 +219,62 @@ def test_process_of_a_trial(tmp_path, monkeypatch, script, fault):
     monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
     monkeypatch.setattr(gpu_trial, "TRIAL_WALL_S", 0.1 if "tail" in script else RUN_WALL_S)
     assert gpu_trial.fault_of.__wrapped__(3) == fault
+
+
+def test_names_of_processors(monkeypatch):
+    install(monkeypatch)
+    second = torch.device("cuda", 1)
+    assert name_processors([CPU, CPU]) == "cpu"
+    assert (
+        name_processors([second, CPU, GPU, second]) == "cuda:0 (Stand-in, GPU-0) + cuda:1 (Stand-in, GPU-1)"
+    )
+
+
+@pytest.mark.parametrize(
+    ("welcome", "where", "warns"),
+    [
+        (make_welcome("seen", wanted="all"), "cpu", True),
+        (make_welcome("seen", wanted=(1,)), "cpu", True),
+        (make_welcome("seen", wanted="all"), "cuda:0", False),
+        (make_welcome("seen"), "cpu", False),
+        (make_welcome("seen", wanted="none"), "cpu", False),
+        (make_welcome(None, wanted="all"), "cpu", False),  # the launcher has warned
+    ],
+)
+def test_unused_gpus(monkeypatch, welcome, where, warns):
+    install(monkeypatch)
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    take_warnings()
+    warn_of_unused_gpus(welcome, where)
+    line = 'resources.gpus asks for GPUs, but the model is on the CPU: move it to "cuda" before hearsay.join'
+    assert take_warnings() == (line,) * warns
+
+
+@pytest.mark.parametrize(
+    ("cuda", "error", "expected"),
+    [
+        (None, "Torch not compiled with CUDA enabled", "is built without CUDA; install a build with CUDA"),
+        (
+            "13.0",
+            "The NVIDIA driver on your system is too old (found version 12040). Please update it.",
+            "(CUDA 13.0); update the driver, or install a torch for an older CUDA",
+        ),
+        ("13.0", "Found no NVIDIA driver. Please check.", "cannot start CUDA: Found no NVIDIA driver; check"),
+    ],
+)
+def test_why_torch_has_no_gpus(monkeypatch, recwarn, cuda, error, expected):
+    def refuse():
+        raise RuntimeError(error)
+
+    monkeypatch.setattr(torch.version, "cuda", cuda)
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: bool(warnings.warn(error, stacklevel=1)))
+    monkeypatch.setattr(torch.cuda, "init", refuse)
+    why = gpu_trial.why_no_gpus()
+    assert expected in why
+    assert why.startswith("the NVIDIA driver is too old") == ("too old" in error)
+    with pytest.raises(RunError) as trial:
+        gpu_trial.try_gpu(0)
+    warn_of_unused_gpus(make_welcome("seen", wanted="all"), "cpu")
+    assert str(trial.value) == why
+    assert take_warnings()[-1].endswith(why)
+    assert not recwarn

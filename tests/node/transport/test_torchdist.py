@@ -5,6 +5,7 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from threading import Event
+from time import sleep
 from types import SimpleNamespace
 
 import numpy as np
@@ -227,18 +228,46 @@ def test_stalled_transfer_ends_despite_heartbeats_and_blocks_no_stream(monkeypat
         ended.set()
 
 
+@pytest.mark.parametrize(("fault", "what"), [("hang", "hangs for 1 s"), ("zeros", "delivers wrong bytes")])
+def test_first_transfer_finds_the_faulty_pair(monkeypatch, fault, what):
+    monkeypatch.setattr(dist, "ProcessGroupNCCL", HostNccl, raising=False)
+    monkeypatch.setattr(HostNccl, "fault", fault)
+    monkeypatch.setattr(HostNccl, "faulty_path", (0, 2))
+    expected = (
+        f"^the first transfer over nccl {what} .*between device 0 on cpu:0, device 2 on ; "
+        "NCCL_P2P_DISABLE=1 avoids"
+    )
+    with pytest.raises(RunError, match=expected), ranks(3, 1.0, device=torch.device("cpu", 0)):
+        pass
+
+
+@pytest.mark.parametrize("step", ["eager_connect_single_device", "_end_coalescing"])
+def test_slow_start_of_nccl_is_no_fault(monkeypatch, step):
+    """One rank creates the communicator, or connects its links, for longer than the liveness time."""
+    usual = getattr(HostNccl, step)
+
+    def slow(nccl, *arguments):
+        sleep(2.0 * nccl._rank)
+        return usual(nccl, *arguments)
+
+    monkeypatch.setattr(dist, "ProcessGroupNCCL", HostNccl, raising=False)
+    monkeypatch.setattr(HostNccl, step, slow)
+    with ranks(2, 1.0, device=torch.device("cpu", 0)) as (zero, _):
+        assert zero._has_pattern[0]
+
+
 @pytest.mark.parametrize("has_gone", [False, True])
 def test_start_of_nccl_has_a_deadline(monkeypatch, has_gone):
     ended = Event()
     with ranks(2) as (zero, one), monkeypatch.context() as patch:
-        zero._links.connect_gpus = lambda *_: ended.wait(RUN_WALL_S)
+        zero._links.connect_gpus = lambda *_: ended.wait(RUN_WALL_S) and []
         if has_gone:
             one.break_off()
             patch.setattr("node.transport.torchdist.ABORT_WALL_S", 0.0)
         else:
             zero._experiment = experiment_over("gloo", join_wall_s=0.1)
         with pytest.raises(RunError, match="1 has gone" if has_gone else r"within 0.1 s .* \(gloo uses lo"):
-            zero._start_nccl(zero._links, [1])
+            zero._start_nccl(zero._links, {1: "cuda:1"})
     ended.set()
 
 

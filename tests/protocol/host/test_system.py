@@ -174,3 +174,10 @@ def test_kept_memory_is_not_faulted_in_again():
     """By default, glibc returns the 4,096 pages of each step to the system."""
     done = subprocess.run([sys.executable, "-c", FAULTS], capture_output=True, timeout=RUN_WALL_S, check=True)
     assert int(done.stdout) < 400
+
+
+def test_only_steady_load_on_own_cores_counts(monkeypatch):
+    intervals = iter([[100, 100, 100]] * 4 + [[50, 100, 10]])
+    monkeypatch.setattr(system.psutil, "cpu_percent", lambda *_, **__: next(intervals))
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 2}, raising=False)
+    assert system.busy_cores() == pytest.approx(0.6)

@@ -164,7 +164,7 @@ def _install_devices() -> None:
     torch.cuda._maybe_exchange_device = driver.exchange_device
     torch.cuda._is_in_bad_fork = driver.is_in_bad_fork
     torch.cuda._device_count_nvml = count_visible_gpus
-    torch.cuda._get_device_properties = lambda gpu: properties
+    torch.cuda._get_device_properties = lambda gpu: SimpleNamespace(**vars(properties), uuid=gpu)
 
 
 def _install_memory() -> None:

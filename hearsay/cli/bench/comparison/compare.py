@@ -199,6 +199,7 @@ def mismatches(a: BenchRecord, b: BenchRecord, cases: Sequence[Case], names: tup
         *_differs("base_image", a.base_image, b.base_image),
         *_differs("overrides", _own_overrides(a, b), _own_overrides(b, a)),
     ]
+    said += [f"{names[k]} is from a busy host" for k, one in enumerate((a, b)) if one.environment.is_busy]
     cases_a, cases_b = ({record.case: record for record in one.cases} for one in (a, b))
     for case in cases:
         in_a = cases_a[case]
