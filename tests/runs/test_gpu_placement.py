@@ -115,13 +115,13 @@ def test_launched_scripts_have_a_gpu_each(commands, tmp_path):
         "launch", "experiment.toml", "--no-figure", "--", sys.executable, "train.py", cwd=tmp_path
     )
     try:
-        _, stderr = process.communicate(RUN_WALL_S)
+        stdout, stderr = process.communicate(RUN_WALL_S)
     finally:
         end_session(process)
     assert process.returncode == 0, stderr
     assert sorted(re.findall(r"GPU (\d), .*: devices \d$", stderr, re.MULTILINE)) == ["0", "1"]
-    assert re.search(r"^computing on cuda:0 \(.+, GPU-\w+\): ", stderr, re.MULTILINE)
-    assert "on the CPU" not in stderr
+    assert re.search(r"^computing on cuda:0 \(.+, GPU-\w+\): ", stdout, re.MULTILINE)
+    assert "on the CPU" not in stdout + stderr
     for device in range(2):
         weight = torch.load(tmp_path / f"{device}.pt")
         assert weight.is_cuda
