@@ -1,18 +1,20 @@
 """`hearsay doctor`: checks whether a run would start on this machine."""
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from rich.console import RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from hearsay.cli.doctor.doctor import Diagnosis
 from hearsay.cli.doctor.launchers import NAMES, Launcher
 from hearsay.cli.exits import EXIT_SIGNAL, report_errors
 from hearsay.cli.options import AsJson, Overrides
 from protocol.errors import EXIT_FAILED
+
+if TYPE_CHECKING:
+    from hearsay.cli.doctor.doctor import Diagnosis
 
 
 def doctor(
@@ -57,7 +59,6 @@ def doctor(
     """
     with report_errors():
         from coordinator.control.interrupt import Interrupt
-        from hearsay.cli.doctor.command import diagnosis_tables
         from hearsay.cli.doctor.doctor import examine, examine_gpus, experiment_of
         from hearsay.terminal.console import open_console
         from protocol.errors import BadInput, Interrupted
@@ -82,7 +83,7 @@ def doctor(
             raise typer.Exit(EXIT_FAILED)
 
 
-def diagnosis_tables(diagnosis: Diagnosis) -> list[RenderableType]:
+def diagnosis_tables(diagnosis: "Diagnosis") -> list[RenderableType]:
     """Return the table of launchers, how many devices fit, and the table of checks."""
     title = f"{diagnosis.experiment}, {diagnosis.devices} devices" if diagnosis.launchers else None
     checks = Table(title=title, title_justify="left")
