@@ -36,7 +36,7 @@ def name_processors(processors: Iterable[torch.device]) -> str:
 
 
 def _name(processor: torch.device) -> str:
-    if processor.type != "cuda":
+    if processor.type != "cuda" or not torch.cuda.is_available():
         return str(processor)
     gpu = torch.cuda.get_device_properties(processor)
     # A script or a container may see its GPU as number 0, so only the UUID tells GPUs apart.

@@ -223,6 +223,7 @@ def test_process_of_a_trial(tmp_path, monkeypatch, script, fault):
 
 def test_names_of_processors(monkeypatch):
     install(monkeypatch)
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     second = torch.device("cuda", 1)
     assert name_processors([CPU, CPU]) == "cpu"
     assert (
