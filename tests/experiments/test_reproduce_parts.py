@@ -16,7 +16,7 @@ from hearsay.papers.comparisons.p2.accumulation import PLAIN, accumulation, erro
 from hearsay.papers.comparisons.p2.paper import QUADRATIC
 from hearsay.papers.comparisons.p2.scaling import proportional
 from hearsay.papers.comparisons.r1 import zero
-from hearsay.papers.comparisons.v3 import architecture
+from hearsay.papers.comparisons.v3 import architecture, cache
 from hearsay.papers.papers import PAPERS
 from hearsay.papers.verdicts import judge
 from node.learning.model.flat_model import initialise_
@@ -129,7 +129,7 @@ def test_verdicts_of_v3(monkeypatch):
     monkeypatch.setattr(
         Run, "model", lambda run: multi_head if run.arm == architecture.MULTI_HEAD else latent
     )
-    monkeypatch.setattr(architecture, "bytes_per_token", lru_cache(architecture.bytes_per_token))
+    monkeypatch.setattr(cache, "bytes_per_token", lru_cache(cache.bytes_per_token))
     assert outcomes_of("v3", scores, loads, monkeypatch) == [True] * 4 + [False, False, True, False]
 
 

@@ -13,7 +13,7 @@ import hearsay
 from hearsay.language import SIZES, DeepSeek, initialise_
 from hearsay.papers.comparison import EXPERIMENTS, Measured, Run
 from hearsay.papers.comparisons.v3 import stages
-from hearsay.papers.comparisons.v3.architecture import PROMPT, bytes_per_token, generate
+from hearsay.papers.comparisons.v3.cache import PROMPT, bytes_per_token, generate
 from hearsay.papers.comparisons.v3.paper import SHORT_ROUNDS, STAGES, TEXT
 from hearsay.papers.comparisons.v3.stability import CONTROL, IDEAL, count_spikes, stability
 from node.workloads.language.decoding import decode

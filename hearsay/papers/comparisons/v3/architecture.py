@@ -1,15 +1,10 @@
 """V3: latent attention, experts, loss-free balancing and multi-token prediction against alternatives."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
-from weakref import WeakSet
-
-import torch
-from torch.overrides import TorchFunctionMode
 
 import hearsay
-from hearsay.language import Cache, DeepSeek
 from hearsay.papers.comparison import (
     PILOT_SEEDS,
     Arm,
@@ -46,9 +41,6 @@ ARMS: Mapping[str, Settings] = {
     SAME_STEPS: {"model.multi_token": True},
     SAME_COMPUTING: {"model.multi_token": True, "training.local_steps": 10},
 }
-PROMPT = b"This function returns "
-FEW, MANY = 8, 24
-"""Numbers of generated tokens, between which the growth of memory is measured."""
 
 
 def architecture(
@@ -145,54 +137,7 @@ def _load(run: Run) -> float | None:
 
 
 def _cache_bytes(run: Run) -> float:
-    from hearsay.papers.comparisons.v3.architecture import (
-        bytes_per_token,  # loads torch, which other pages spare
-    )
+    from hearsay.papers.comparisons.v3.cache import bytes_per_token  # loads torch, which other pages spare
 
     model: Any = run.model()
     return bytes_per_token(model)
-
-
-class _Storages(TorchFunctionMode):
-    """Notes the memory of each tensor that an operation returns, until it is freed."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.alive = WeakSet[torch.UntypedStorage]()
-
-    def __torch_function__(
-        self,
-        func: Callable[..., object],
-        types: object,
-        args: Sequence[object] = (),
-        kwargs: dict[str, object] | None = None,
-    ) -> object:
-        result = func(*args, **(kwargs or {}))
-        if isinstance(result, torch.Tensor):
-            self.alive.add(result.untyped_storage())
-        return result
-
-
-@torch.no_grad()
-def generate(model: DeepSeek, prompts: torch.Tensor, number: int) -> Iterator[torch.Tensor]:
-    """Yield the most likely next tokens, shape (n,), of a DeepSeek that decodes with its cache."""
-    cache = Cache(model.size, len(prompts), prompts.shape[1] + number, model.embedding.weight)
-    tokens = prompts
-    for _ in range(number):
-        tokens = model(tokens, cache)[:, -1:].argmax(-1)
-        yield tokens[:, 0]
-
-
-def bytes_per_token(
-    model: DeepSeek, decode: Callable[[DeepSeek, torch.Tensor, int], Iterator[torch.Tensor]] = generate
-) -> float:
-    """Return by how much all tensors that are alive at the last generated token grow with each token."""
-
-    def held(number: int) -> int:
-        with _Storages() as storages:
-            following = decode(model, torch.tensor([list(PROMPT)]), number)
-            for _ in range(number):  # the generator does not end, and so keeps its cache
-                next(following)
-            return sum(one.nbytes() for one in storages.alive)
-
-    return (held(MANY) - held(FEW)) / (MANY - FEW)
