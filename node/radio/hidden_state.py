@@ -13,7 +13,8 @@ import torch
 from node.learning.global_state.module_variables import STATEFUL, find_variables
 from node.learning.global_state.object_state import state_hash
 
-_WATCHED = (Number, np.generic, str, torch.Tensor, np.ndarray, dict, list, tuple, set, deque, *STATEFUL)
+_CONTAINERS = (torch.Tensor, np.ndarray, dict, list, tuple, set, deque)
+_WATCHED = (Number, np.generic, str, np.random.BitGenerator, *_CONTAINERS, *STATEFUL)
 """Other objects of libraries may fill caches, which change no result."""
 
 
@@ -49,7 +50,7 @@ def _fingerprints(function: object) -> dict[tuple[int, str], bytes | None]:
     scope = {"function": function}
     variables = find_variables([scope])
     return {
-        (key, name): state_hash(value, ignored=variables) if isinstance(value, _WATCHED) else None
+        (key, name): state_hash(value, variables, _WATCHED) if isinstance(value, _WATCHED) else None
         for key, (owner, values) in variables.items()
         for name, value in values.items()
         if owner is not scope and (not name.startswith("__") or name.endswith("defaults__"))

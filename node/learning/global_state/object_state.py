@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from hashlib import sha256
 from io import IOBase
+from itertools import count
 from logging import Logger
 from types import FunctionType, ModuleType, NoneType
 from typing import Any
@@ -19,10 +20,11 @@ MAX_WHOLE_BYTES = 2**22
 SAMPLED_ELEMENTS = 4096
 
 
-def state_hash(start: object, ignored: Iterable[int] = ()) -> bytes:
+def state_hash(start: object, ignored: Iterable[int] = (), kinds: tuple[type, ...] = (object,)) -> bytes:
     """Return a hash of all that an object holds, except the global generators and the objects with these ids.
 
     Long containers and large arrays are sampled, so the time hardly depends on the size of a data set.
+    Of an object that is none of the `kinds`, only the type counts.
     """
     digest = sha256()
     seen: dict[int, object] = dict.fromkeys((*ignored, *map(id, GLOBAL_GENERATORS)))
@@ -35,7 +37,7 @@ def state_hash(start: object, ignored: Iterable[int] = ()) -> bytes:
             seen[id(value)] = value  # keeps a temporary alive, so that no other object gets its id
             waiting.append(type(value).__name__)
             with suppress(Exception):  # a lock, a connection or an HDF5 file does not expose its state
-                waiting.extend(_parts(value))
+                waiting.extend(_parts(value) if isinstance(value, kinds) else ())
     return digest.digest()
 
 
@@ -55,6 +57,8 @@ def _parts(value: Any) -> Iterable[object]:  # noqa: ANN401
     elif isinstance(value, FunctionType):
         yield from (value.__defaults__, value.__kwdefaults__)
         yield from (cell.cell_contents for cell in value.__closure__ or ())
+    elif isinstance(value, count):  # Python 3.14 cannot pickle it
+        yield repr(value)
     elif hasattr(type(value), "cache_info"):  # `functools.cache` does not expose its entries
         yield value.cache_info().misses
     else:

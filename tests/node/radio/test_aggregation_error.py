@@ -1,5 +1,9 @@
 """The aggregation error against closed forms, and the state and logged values of transceivers."""
 
+from functools import cache
+from itertools import count
+
+import networkx as nx
 import numpy as np
 import pytest
 import torch
@@ -8,9 +12,9 @@ from coordinator.results.history import frames
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals
 from hearsay import testing
-from node.learning.global_state.object_state import state_hash
 from node.radio import analog_log
 from node.radio.analog_log import AnalogLog, Term
+from node.radio.hidden_state import watching
 from protocol.errors import BadInput
 from tests.support.builders import make_report
 from tests.support.logs import STARTED
@@ -183,7 +187,27 @@ def test_unusable_logged_values(with_part, name, value, error):
 @pytest.mark.parametrize("dtype", [torch.uint16, torch.bool, torch.bfloat16, torch.complex64])
 def test_tensors_of_any_kind_are_watched(dtype):
     state = [torch.zeros(3, dtype=dtype), torch.zeros(2, device="meta"), torch.eye(2).to_sparse()]
-    before = state_hash(state)
-    assert state_hash(state) == before
-    state[0] = torch.ones(3, dtype=dtype)
-    assert state_hash(state) != before
+    assert found_in(lambda: state[0].sum()) == []
+    assert found_in(lambda: state.__setitem__(0, torch.ones(3, dtype=dtype))) != []
+
+
+@pytest.mark.parametrize(
+    ("held", "use", "is_state"),
+    [
+        (np.random.default_rng(1), lambda rng: rng.normal(), True),
+        (np.random.RandomState(1), lambda rng: rng.normal(), True),
+        (torch.Generator(), lambda rng: torch.rand(1, generator=rng), True),
+        (count(), next, True),
+        (cache(abs), lambda cached: cached(-1), False),
+        (nx.path_graph(3), lambda graph: graph.degree, False),
+    ],
+)
+def test_caches_of_libraries_are_no_hidden_state(held, use, is_state):
+    state = {"held": held}
+    assert bool(found_in(lambda: use(state["held"]))) == is_state
+
+
+def found_in(function):
+    with watching(function) as found:
+        function()
+    return found
