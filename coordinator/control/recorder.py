@@ -239,6 +239,7 @@ class Recorder:
                     incarnation=member.incarnation,
                     pid=member.pid,
                     address=ready.address,
+                    processor=ready.processor,
                     num_samples=ready.num_samples,
                     num_test=ready.num_test,
                     warnings=warnings,

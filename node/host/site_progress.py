@@ -11,6 +11,7 @@ from protocol.host.notes import say
 from protocol.host.status import own_status
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import Report
+from protocol.wording import name_devices
 
 LINE_WALL_S = 2.0
 """Least time between two lines, the last one apart."""
@@ -81,10 +82,8 @@ class SiteProgress:
             f"round {done}/{rounds}" if rounds else "evaluated",
             *(f"{name} {value:.4g}" for name, value in values.items()),
         ]
-        if missing := [str(device) for device, link in report.links.items() if link.missing]:
-            *others, last = missing
-            named = f"devices {', '.join(others)} and {last}" if others else f"device {last}"
-            parts.append(f"no frame from {named}")
+        if missing := [device for device, link in report.links.items() if link.missing]:
+            parts.append(f"no frame from {name_devices(missing)}")
         say(", ".join(parts))
 
     def _look_at_address(self) -> None:

@@ -229,6 +229,8 @@ class Joined(Message):
     pid: int
     """Process id, on its own host."""
     address: str
+    processor: str = ""
+    """Where its model is; empty in logs before format 10."""
     num_samples: int
     num_test: int
     warnings: tuple[str, ...] = ()

@@ -166,6 +166,7 @@ class Replay:
                     incarnation=0,
                     pid=pid,
                     address=started.addresses[device],
+                    processor="".join(started.processors),
                     num_samples=num_samples,
                     num_test=header.num_test,
                     wall_s=wall_s,

@@ -135,7 +135,7 @@ def _measured(bench: Bench, record: BenchRecord, step: Step) -> BenchRecord:
         if on_cpu and step.what.processor == "gpu":
             raise BadInput(
                 f"--processor gpu: the model of {name_devices(on_cpu)} is on the CPU; move it to a "
-                "GPU, or use --processor cpu"
+                "GPU before hearsay.join, or use --processor cpu"
             )
         wanted = bench.request.experiments[step.what]
         measured = _projected(measured, wanted, record)

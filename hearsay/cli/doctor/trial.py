@@ -1,6 +1,7 @@
 """A run of two real devices, which finds the obstacles that no other check knows."""
 
 import sys
+import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -32,7 +33,7 @@ def run_trial(experiment: Experiment, interrupt: Interrupt) -> str:
 
 
 def run_once(settings: str, folder: Path, interrupt: Interrupt, wall_s: float, **variables: str) -> str:
-    """Run at least two devices, into `run` in a folder; return why that failed, or nothing."""
+    """Run an experiment, into `run` in a folder; return why that failed, or nothing."""
     file, out = folder / "trial.toml", folder / "run"
     file.write_text(settings, encoding="utf-8")
     # A run that is killed leaves files in these places.
@@ -50,7 +51,8 @@ def run_once(settings: str, folder: Path, interrupt: Interrupt, wall_s: float, *
         reason = answer.fault.removeprefix("hearsay: ").partition(f"; see {folder}")[0]
         others = (line for line in _last_lines(out) if line.removeprefix("node: ") not in reason)
         return "; ".join([reason, *others])
-    if len(list(out.glob("device-*.safetensors"))) < 2:  # a run succeeds with those that are left
+    num_models = len(list(out.glob("device-*.safetensors")))
+    if num_models < tomllib.loads(settings)["devices"]:  # a run succeeds with those that are left
         return "; ".join(["a device was lost", *_last_lines(out)])
     return ""
 

@@ -22,7 +22,7 @@ def progress(**fields):
 
 
 @pytest.mark.parametrize(
-    ("silent", "named"), [([3], "device 3"), ([0, 3], "devices 0 and 3"), ([0, 1, 3], "devices 0, 1 and 3")]
+    ("silent", "named"), [([3], "device 3"), ([0, 3], "devices 0, 3"), ([0, 1, 3], "devices 0, 1, 3")]
 )
 def test_missing_frames_are_named(capsys, silent, named):
     progress().report(make_report(2).model_copy(update={"links": dict.fromkeys(silent, SILENT)}))
