@@ -113,6 +113,7 @@ def read_curves(
     target_models = []
     named_runs = []
     result = _AT_END
+    ends_apart = False
     rows = []
     for name, group in zip(texts, groups, strict=True):
         seeds = []
@@ -141,6 +142,7 @@ def read_curves(
             elif x in X_COLUMNS:
                 trace = _trace(log, x, shown)
                 if stored is not None and not log.honest(log.diverged):
+                    ends_apart |= not np.isclose(trace.over_devices[0, -1], stored, rtol=1e-4)
                     trace.over_devices[0, -1] = stored
             else:
                 trace, result = _result(log, float(run.value(x) or 0), shown, stored)
@@ -153,6 +155,8 @@ def read_curves(
     notes = [*sweep_notes(runs), *run_notes(runs)]
     if len({model for _, model in models}) > 1:
         notes.append(f"scores are those of {by_curves(models)}")
+    if ends_apart:
+        notes.append("last points are the summaries' values, which are exact or pool the rows of all devices")
     notes += choice_notes(named_runs)
     if unnamed and not names:
         notes.append(f"curves also differ in {', '.join(unnamed)}")

@@ -42,7 +42,8 @@ def paired_differences(cells: Sequence[TableCell], against: str) -> list[list[fl
         raise BadInput(f"--against {against}: no such variant or row; {nearest(against, names)}")
     differences: list[list[float]] = []
     for cell in cells:
-        axes = {**cell.axes, VARIANT: against} if of_variant else {}
+        others = {key: value for key, value in cell.axes.items() if key not in cell.place}
+        axes = others | {VARIANT: against} if of_variant else {}
         found = [one for one in baselines if one.place == cell.place and not varying([axes, one.axes])]
         if cell in baselines or not found:
             differences.append([])

@@ -67,6 +67,8 @@ class StudyRun:
     def choices(self) -> Choices:
         """Its automatic choices; of a point, those that differ in its sweep without being swept or tuned."""
         chosen = self.point.choices if self.point else self.summary.choices if self.summary else {}
+        if VARIANT in self.axes and (codec := self.value("codec.kind")):  # it may come with the file's method
+            chosen = {"codec.kind": codec, **chosen}
         return {key: value for key, value in chosen.items() if key not in (*self.axes, *self.tuned)}
 
     def value(self, key: str) -> Cell:

@@ -475,6 +475,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     beyond = Path(of_device(data.file, num_devices))
     is_left_out = site == 0 and is_per_device(data.file) and beyond.exists()
     left_out = [f"{beyond.name} is not used, since devices = {num_devices}"] * is_left_out
+    replaced = [f"data.holdout = {data.holdout:g}: training rows replace the test set"] * bool(data.holdout)
     where = "data" if site is None else f"data of device {site}"
     has_common_test = data.test_file and found.test is not None and not is_per_device(data.test_file)
     summary = DataSummary(
@@ -493,7 +494,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
         input_names=found.input_names,
         output_names=found.output_names,
         saved_head=saved_head(pretrained) if pretrained else None,
-        notes=(*found.notes, *(line for scan in scans for line in scan.notes)),
+        notes=(*found.notes, *(line for scan in scans for line in scan.notes), *replaced),
         warnings=(
             *found.warnings,
             *(line for scan in scans for line in scan.warnings),

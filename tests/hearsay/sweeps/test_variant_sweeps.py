@@ -1,13 +1,18 @@
 """Sweeps over named variants, settings that only some points use, and tuning on the validation loss."""
 
 import shutil
+import warnings
 from dataclasses import replace
 from statistics import fmean
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 import hearsay
+from hearsay.sweeps.analysis.bands import Trace
+from hearsay.sweeps.analysis.curves import Seed
+from hearsay.sweeps.analysis.pairs import TableCell, paired_differences
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.folder import SweepFolder
 from hearsay.sweeps.points.tuned_grid import lay_out_sweep
@@ -112,6 +117,40 @@ def test_variant_with_its_own_tuned_setting_may_be_left_out_again(tmp_path):
     smaller = lay_out(file, "variant=Plain", f"{RATE}=0.5")
     Recorder(smaller, SweepFolder.shared(out, smaller))
     assert record(out)["tuning"]["keys"] == [RATE]
+
+
+def test_one_variant_may_follow_another_in_a_folder(tmp_path):
+    file = write(tmp_path, "[variants.A]\nrounds = 2\ndevices = 3\n[variants.B]\ndevices = 5")
+    for axes in ("variant=all", "variant=A", "variant=B"):
+        grid = lay_out(file, axes)
+        Recorder(grid, SweepFolder.shared(tmp_path / "out", grid))
+    assert [point["settings"] for point in record(tmp_path / "out")["points"]] == [{"variant": "B"}]
+
+
+@pytest.mark.processes
+def test_table_names_an_inherited_codec_and_the_model_of_a_target(tmp_path):
+    (tmp_path / "ours.py").write_text(OURS)
+    file = tmp_path / "study.toml"
+    file.write_text(
+        'devices = 2\nrounds = 2\nmethod = "two_bits"\ndata.kind = "digits"\nmodel.kind = "mlp"\n'
+        'training.evaluate = "mean"\n[variants.Ours]\naggregation.method = "ours:Ours"\n'
+        '[variants.Plain]\nmethod = "dpsgd"\n'
+    )
+    with warnings.catch_warnings(action="ignore"):  # that the runs differ
+        sweep = hearsay.sweep(file, {"variant": ["Ours", "Plain"]}, out=tmp_path / "out", progress=False)
+    notes = hearsay.table(sweep, y="score_mean", target=0.01).attrs["notes"]
+    assert "the target applies to the averaged model" in notes
+    assert "codec.kind is rotated (Ours), float32 (Plain)" in notes
+
+
+def test_differences_of_a_variant_with_fewer_values_on_the_axis():
+    def cell(variant, snr_db, last_db, score):
+        run = SimpleNamespace(value=lambda key: 1)
+        seeds = [Seed(run, Trace(np.zeros(1), np.full((3, 1), score)), [])]
+        return TableCell(variant, {"snr": snr_db}, {"variant": variant, "snr": last_db}, seeds)
+
+    cells = [cell("Base", 6, 12, 0.25), cell("Base", 12, 12, 0.5), cell("Ours", 6, 6, 0.75)]
+    assert paired_differences(cells, "Base") == [[], [], [0.5]]
 
 
 def test_candidates_without_tuning_get_a_note(tmp_path, capsys):

@@ -12,9 +12,10 @@ from coordinator.results.history import frames
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals
 from hearsay import testing
+from node.learning.global_state.object_state import state_hash
 from node.radio import analog_log
 from node.radio.analog_log import AnalogLog, Term
-from node.radio.hidden_state import watching
+from node.radio.hidden_state import _WATCHED
 from protocol.errors import BadInput
 from tests.support.builders import make_report
 from tests.support.logs import STARTED
@@ -187,8 +188,8 @@ def test_unusable_logged_values(with_part, name, value, error):
 @pytest.mark.parametrize("dtype", [torch.uint16, torch.bool, torch.bfloat16, torch.complex64])
 def test_tensors_of_any_kind_are_watched(dtype):
     state = [torch.zeros(3, dtype=dtype), torch.zeros(2, device="meta"), torch.eye(2).to_sparse()]
-    assert found_in(lambda: state[0].sum()) == []
-    assert found_in(lambda: state.__setitem__(0, torch.ones(3, dtype=dtype))) != []
+    assert not changes(state, lambda: state[0].clone())
+    assert changes(state, lambda: state[0].copy_(torch.ones(3, dtype=dtype)))
 
 
 @pytest.mark.parametrize(
@@ -203,11 +204,10 @@ def test_tensors_of_any_kind_are_watched(dtype):
     ],
 )
 def test_caches_of_libraries_are_no_hidden_state(held, use, is_state):
-    state = {"held": held}
-    assert bool(found_in(lambda: use(state["held"]))) == is_state
+    assert changes({"held": held}, lambda: use(held)) == is_state
 
 
-def found_in(function):
-    with watching(function) as found:
-        function()
-    return found
+def changes(variable, action):
+    before = state_hash(variable, (), _WATCHED)
+    action()
+    return state_hash(variable, (), _WATCHED) != before
