@@ -180,6 +180,10 @@ class Data(Section):
     """Maximum number of training samples of all devices together, drawn at random. 0 means no limit."""
     max_test_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of samples in the common test set, drawn at random. 0 means no limit."""
+    clients: Annotated[int, Field(ge=0, le=10_000_000)] = 0
+    """Number of clients among which the training samples are partitioned, for cross-device FedAvg. In each
+    round, each device with data stands in for one of them, drawn from the seed; the others cost nothing. With
+    0, each device is its own client."""
     partition: OrCustom[Literal["iid", "dirichlet", "shards", "quantity", "groups"]] = "iid"
     """Partition of the training samples over the devices. `iid`: equal random shares. The others are non-IID.
     `dirichlet`: label skew. `shards`: shards of the data sorted by label. `quantity`: unequal amounts.
