@@ -18,7 +18,7 @@
 # make docs       regenerate the reference pages, and build the site in site/; its search needs a server
 # make bench      all benchmarks; fails on a regression against the last release; PROGRAMS=calls for only that
 # make flower     the environment in which the benchmarks run Flower
-# make peers      the environment in which they run Decent-DP, hivemind and torchft
+# make peers      the environment in which they run Decent-DP, hivemind, pfl and torchft
 # make extras     the environment of test-release, with Ray, Sionna, Trackio and W&B
 
 PYTHON ?= python3

@@ -7,7 +7,7 @@ devices one after the other, so that it has seen as many samples whenever it is 
 from collections.abc import Sequence
 from pathlib import Path
 
-from coordinator.launch.describe import check, fetch
+from coordinator.launch.describe import check, describe, fetch
 from protocol.components.loader import read_parameters, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
@@ -15,7 +15,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import without_inactive
 from protocol.experiment.files.resolve import parse
-from protocol.experiment.participation import learners, num_training
+from protocol.experiment.participation import num_clients, num_training
 
 CENTRALIZED = "centralized"
 KEPT = {
@@ -62,9 +62,12 @@ def check_poolable(experiment: Experiment) -> None:
 
 def centralized(experiment: Experiment, num_samples: Sequence[int]) -> Experiment:
     """Return the experiment on one device; num_samples: training samples of each device. Raises BadInput."""
+    if experiment.data.clients:  # devices report only the size of the mean client
+        fetch(experiment)
+        num_samples = [sum(row) for row in describe(experiment).samples_per_class]
     table = experiment.model_dump(include=KEPT) | {"devices": 1, "aggregation": {"kind": "none"}}
     table["data"] |= {"partition": "iid", "options": _options_of_data(experiment)}
-    table["data"] |= {"allow_new_rows": False}
+    table["data"] |= {"allow_new_rows": False, "clients": 0}
     table.get("runtime", {}).pop("start_devices", None)
     table["training"] |= _steps(experiment, num_samples)
     table["training"] |= {"proximal": 0.0, "reset_momentum": False, "calibration_rounds": 0}
@@ -77,7 +80,7 @@ def centralized(experiment: Experiment, num_samples: Sequence[int]) -> Experimen
 
 def _steps(experiment: Experiment, num_samples: Sequence[int]) -> dict[str, int]:
     """Return the settings with which one device takes as many samples in a round as all do on average."""
-    training, share = experiment.training, num_training(experiment) / len(learners(experiment))
+    training, share = experiment.training, num_training(experiment) / num_clients(experiment)
     batch_size, epochs = training.batch_size, training.local_epochs
     if epochs and share == 1:
         return {"warmup_steps": training.warmup_steps * num_training(experiment)}

@@ -44,6 +44,7 @@ from node.records.outputs import save_sample
 from node.records.privacy_ledger import PrivacyLedger
 from node.round_records import RoundRecords
 from node.site.privacy_limits import Allowance, check_epsilon
+from node.stand_in import StandInTraining
 from node.validation.best_round import BestRound
 from node.validation.personal import PersonalModels, remove_verdict
 from node.workloads.data.datasets import forget_data
@@ -221,7 +222,7 @@ def _join_run(
         weight=lambda _: data.share.weight,
         heartbeats=heartbeats,
         processor=name_processors([learner.model.x.device]),
-        num_samples=len(data.share.train) if trains else 0,
+        num_samples=data.share.num_samples if trains else 0,
         update_weight=data.share.weight,
         num_test=len(data.share.test),
         fingerprint=data.summary.fingerprint,
@@ -254,8 +255,17 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
 
 
 def _create_training(participant: Participant, learner: _Learner) -> LocalTraining:
-    settings = participant.welcome.experiment.training
+    experiment = participant.welcome.experiment
+    settings = experiment.training
     device = participant.welcome.device
+    if clients := learner.data.share.clients:
+        return StandInTraining(
+            trainer=learner.trainer,
+            averager=participant.averager,
+            experiment=experiment,
+            device=device,
+            clients=clients,
+        )
     training = LocalTraining(
         trainer=learner.trainer, averager=participant.averager, calibration_rounds=settings.calibration_rounds
     )

@@ -16,7 +16,7 @@ class LocalTraining:
 
     trainer: Trainer
     averager: Averager
-    calibration_rounds: int
+    calibration_rounds: int = 0
     """The number of first rounds in which the device also measures the constants of the convergence bound."""
     privacy: PrivacyLedger | None = None
     slowdown: SlowdownMeter | None = None

@@ -78,6 +78,7 @@ def _totals(plan: PlanFields) -> dict[str, str]:
 def _overview_table(plan: PlanFields, totals: dict[str, str]) -> Table:
     training = {
         "devices": f"{plan.devices}",
+        **({"clients": f"{plan.clients:,}"} if plan.clients else {}),
         "rounds": f"{plan.rounds}",
         "parameters": f"{plan.num_parameters:,}",
         "drift correction": plan.correction,
@@ -127,9 +128,9 @@ def _radio_rows(plan: PlanFields) -> dict[str, str]:
 
 
 def _samples_table(plan: PlanFields) -> Table:
-    more_devices = "\n".join(left_out(plan.devices, MAX_DEVICES)) or None
+    more_devices = "\n".join(left_out(len(plan.samples_per_class), MAX_DEVICES)) or None
     samples = Table(title="training samples per class", title_justify="left", caption=more_devices)
-    samples.add_column("device", justify="right")
+    samples.add_column("client" if plan.clients else "device", justify="right")
     for label in range(max(map(len, plan.samples_per_class), default=0)):
         samples.add_column(str(label), justify="right")
     samples.add_column("all", justify="right")

@@ -43,7 +43,14 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import SERVER, clusters_of, learners, num_chosen, num_training
+from protocol.experiment.participation import (
+    SERVER,
+    clusters_of,
+    learners,
+    num_chosen,
+    num_clients,
+    num_training,
+)
 from protocol.experiment.sections.aggregation import ROBUST_RULES
 from protocol.experiment.sized import has_variable_messages, with_method, with_sizes
 from protocol.link.access.medium_access import Access, duty_wait_s
@@ -97,7 +104,7 @@ def make_plan(
     network = lay_out(experiment, tables)
     described = (describer or describe)(experiment)
     experiment = with_method(with_flops(experiment, described.flops_per_sample), described.method)
-    experiment = with_sizes(experiment, [sum(row) for row in described.samples_per_class])
+    experiment = with_sizes(experiment, _planned_sizes(experiment, described))
     has_links = next(_planned_links(experiment, network), None) is not None
     degrees = network.rounds.degrees if network.rounds else np.array(network.usual_degrees)
     layout = frame_layout(experiment, described.num_exchanged, described.num_statistics)
@@ -142,9 +149,11 @@ def make_plan(
         if is_plain and not network.measured and not experiment.has_script:
             theory = plan_theory(setting, tables, source=source)
     links = tuple(_planned_links(experiment, network))  # last, since pricing a dense graph takes much memory
+    first_client = experiment.aggregation.num_base_stations if experiment.data.clients else 0
     return Plan(
         name=experiment.name,
         devices=experiment.devices,
+        clients=experiment.data.clients,
         rounds=experiment.rounds,
         radio=experiment.radio.kind,
         clock=experiment.runtime.clock,
@@ -171,10 +180,10 @@ def make_plan(
         else planned_compute_s(experiment),
         num_train=described.num_train,
         num_test=described.num_test,
-        samples_per_class=() if experiment.has_script else described.samples_per_class,
+        samples_per_class=() if experiment.has_script else described.samples_per_class[first_client:],
         data_notes=described.data_notes,
         data_warnings=described.data_warnings,
-        device_weights=_device_weights(experiment, described),
+        device_weights=_device_weights(experiment, described)[first_client:],
         correction=_correction(experiment),
         graph_kind="star" if experiment.aggregation.num_servers == 1 else short(experiment.graph.kind),
         epsilon=described.epsilon,
@@ -225,13 +234,22 @@ def make_plan(
             *cycles_warnings(experiment, described.flops_per_sample, wants_costs=True),
             *evaluation_warnings(
                 experiment,
-                num_samples=[sum(row) for row in described.samples_per_class],
+                num_samples=_planned_sizes(experiment, described),
                 num_test=described.num_common_test,
                 num_parameters=described.num_parameters,
                 flops_per_sample=described.flops_per_sample,
             ),
         ),
     )
+
+
+def _planned_sizes(experiment: Experiment, described: Description) -> list[int]:
+    """Return the training samples of each device; one that stands in for clients has their mean."""
+    sizes = [sum(row) for row in described.samples_per_class]
+    if not experiment.data.clients:
+        return sizes
+    first = experiment.aggregation.num_base_stations
+    return sizes[:first] + [round(fmean(sizes[first:]))] * len(learners(experiment))
 
 
 def _mean_loss(experiment: Experiment, links: Sequence[PlannedLink], attempts: int = 1) -> float:
@@ -334,7 +352,7 @@ def _weights(experiment: Experiment) -> str:
 def _device_weights(experiment: Experiment, described: Description) -> tuple[float, ...]:
     first = experiment.aggregation.num_base_stations
     if experiment.training.device_weights == "equal":
-        return (0.0,) * first + (1.0,) * (experiment.devices - first)
+        return (0.0,) * first + (1.0,) * num_clients(experiment)
     samples = [sum(row) for row in described.samples_per_class]
     return tuple(own / fmean(samples[first:]) for own in samples)
 
@@ -440,6 +458,11 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
         yield (
             f"training.batch_size = {batch}: devices with fewer samples (at least {min(samples)}) compute "
             f"less than planned"
+        )
+    if experiment.data.clients and experiment.training.local_epochs and max(samples) > min(samples) + 1:
+        yield (
+            f"data.clients = {experiment.data.clients}: this plan assumes the mean client, but clients have "
+            f"{min(samples)} to {max(samples)} samples, and a round waits for its largest"
         )
     if experiment.training.is_fitted:
         yield (

@@ -53,6 +53,8 @@ class PlanFields(Frozen):
 
     name: str
     devices: int
+    clients: int = 0
+    """`data.clients`. If it is not 0, `samples_per_class` and `device_weights` describe the clients."""
     rounds: int
     radio: Literal["ideal", "digital", "analog"] = "digital"
     clock: Literal["virtual", "paced", "wall"] = "virtual"

@@ -17,7 +17,7 @@ from hearsay.planning.aggregation import Alternative, PlannedAggregation, plan_o
 from hearsay.planning.rehearsal import Account, hidden_air_s
 from hearsay.planning.work import PlannedRun, PlannedWork, work_of
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import SERVER, learners, num_chosen
+from protocol.experiment.participation import SERVER, num_chosen, num_clients
 from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet
 
@@ -135,10 +135,10 @@ def _aggregation(experiment: Experiment, costs: ServerCosts) -> PlannedAggregati
     tx_j, rx_j = (float(joules.sum()) / experiment.rounds for joules in (costs.tx_j, costs.rx_j))
     air_s, number = costs.exchanges_air_s / experiment.rounds, num_chosen(experiment)
     idle_j = air_s * sum(own.idle_power_w for own in fleet(experiment))
-    clusters, total = experiment.aggregation.clusters, len(learners(experiment))
+    clusters, total = experiment.aggregation.clusters, num_clients(experiment)
     servers = f"{clusters} edge servers" if clusters > 1 else "server"
     only = Alternative(
-        name=f"{servers}, {number} of {total} devices",
+        name=f"{servers}, {number} of {total} {'clients' if experiment.data.clients else 'devices'}",
         exact=number == total and clusters == 1 and experiment.radio.kind != "analog",
         tx_joules=tx_j,
         rx_joules=rx_j,

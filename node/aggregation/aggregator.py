@@ -41,6 +41,8 @@ class Aggregator(Stateful, Protocol):
     """The method of gossip, or a custom one of a server; None with trees, rings and other servers."""
     sits_out: bool = False
     """Whether this device takes no local steps in the next round, even if it is chosen."""
+    device_weights: list[float] | None = None
+    """On a server with `data.clients`: the factor by which each device scales its update of this round."""
     start: torch.Tensor | None = None
     """The exchanged values before this round's local steps, while it keeps a copy of them."""
 

@@ -209,7 +209,7 @@ def samples_of(
 
 def _expected_samples(experiment: Experiment) -> _Samples:
     """Estimate the numbers of samples from file sizes; headers and labels count as pixels."""
-    data, devices = experiment.data, experiment.devices
+    data, num_parts = experiment.data, max(experiment.devices, experiment.data.clients)
     image_set = IMAGE_SETS[data.kind]
     files = find(image_set, data_folder())
     there = image_set.parts if missing(image_set, files) else [p for p in image_set.parts if p.name in files]
@@ -218,10 +218,12 @@ def _expected_samples(experiment: Experiment) -> _Samples:
     num_train = min(num_train, data.max_samples or num_train)
     num_test = min(num_test, data.max_test_samples or num_test)
     if experiment.model.is_pretrained:
-        return _nominal_samples(experiment, image_set.sample_shape, -(-num_train // devices), num_test)
+        return _nominal_samples(experiment, image_set.sample_shape, -(-num_train // num_parts), num_test)
     model = build(experiment.model, image_set.sample_shape, NUM_CLASSES, seed=experiment.seed)
     example = torch.zeros(1, *image_set.sample_shape)
-    return _Samples(image_set.sample_shape, model, example, (-(-num_train // devices),) * devices, num_test)
+    return _Samples(
+        image_set.sample_shape, model, example, (-(-num_train // num_parts),) * num_parts, num_test
+    )
 
 
 def _nominal_samples(
@@ -229,7 +231,9 @@ def _nominal_samples(
 ) -> _Samples:
     """Measure a pretrained model without its data."""
     model, example = build_pretrained(experiment, None), nominal_sample(experiment.model)
-    return _Samples(shape, model, example, (num_each,) * experiment.devices, num_test)
+    return _Samples(
+        shape, model, example, (num_each,) * max(experiment.devices, experiment.data.clients), num_test
+    )
 
 
 def _num_samples(image_set: ImageSet, parts: list[Part]) -> int:

@@ -19,6 +19,7 @@ class Optimiser:
 
     def __init__(self, model: FlatModel, training: Training) -> None:
         self._model = model
+        self._training = training
         self._torch = _create(model, training)
         self._rates = [None if g.get("lr") is None else float(g["lr"]) for g in self._torch.param_groups]
         closure = inspect.signature(self._torch.step).parameters.get("closure")
@@ -39,6 +40,11 @@ class Optimiser:
     def forget(self) -> None:
         """Forget momentum and moment estimates."""
         self._torch.state.clear()
+
+    def restart(self) -> None:
+        """Begin anew. Unlike `forget`, this also resets what a custom optimiser keeps beside its state."""
+        if not self._is_plain_sgd:
+            self._torch = _create(self._model, self._training)
 
     def scale_rates(self, factor: float) -> None:
         """Set the learning rate of each parameter group to a multiple of its first one."""

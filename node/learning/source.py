@@ -1,8 +1,9 @@
 """Sources, from which a trainer draws batches: tensors in memory, or samples that are read on demand."""
 # See docs/decisions/0053-batches-come-from-a-source.md
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Protocol
 
 import torch
@@ -109,6 +110,20 @@ class OnDemand:
 
 
 @dataclass(frozen=True)
+class ClientSamples:
+    """The training samples of all of `data.clients`; those of a client are read when it is drawn."""
+
+    parts: Sequence[Indices]
+    """The indices of each client's samples."""
+    read: Callable[[Indices], SampleSource]
+
+    @cached_property
+    def mean_size(self) -> float:
+        """The mean number of samples of a client."""
+        return sum(map(len, self.parts)) / len(self.parts)
+
+
+@dataclass(frozen=True)
 class Share:
     """One device's training and test samples."""
 
@@ -130,8 +145,15 @@ class Share:
     """The same for the test samples."""
     all_rows: SampleSource | None = None
     """For final rounds: the training samples together with those that were held out."""
+    clients: ClientSamples | None = None
+    """With `data.clients`, these replace `train` and `weight` in each round."""
     warnings: tuple[str, ...] = ()
     """Which draws of the seed were repeated; all devices with the same data have the same."""
+
+    @property
+    def num_samples(self) -> int:
+        """The number of training samples with which rounds are planned."""
+        return round(self.clients.mean_size) if self.clients else len(self.train)
 
     def on(self, processor: torch.device) -> "Share":
         """Return the share with its batches on a processor."""

@@ -49,6 +49,8 @@ class LocalUpdate(NamedTuple):
     """Whether all parameters were finite after the local steps."""
     is_withheld: bool = False
     """Whether the device takes part in the exchange without an update of its own."""
+    client: int | None = None
+    """The one of `data.clients` for which the device has stood in."""
 
 
 class PendingReport(NamedTuple):
@@ -125,6 +127,7 @@ class Reporter:
                 round=round_,
                 loss=trained.loss if trained else None,
                 local_steps=trained.local_steps if trained else 0,
+                client=learned.client,
                 metrics=metrics,
                 classes=metrics.report(has_own_test=self._has_own_test, is_last=is_last)
                 if isinstance(metrics, ClassMetrics)

@@ -233,7 +233,9 @@ def _device_bytes(
         + survey.sample_bytes * num_samples
         + (_process_bytes(experiment, survey, num_samples) if is_alone else TURN_BYTES)
         + trace
-        for device, (degree, num_samples) in enumerate(zip(degrees, survey.num_samples, strict=True))
+        for device, (degree, num_samples) in enumerate(
+            zip(degrees, survey.num_samples[: experiment.devices], strict=True)
+        )
     )
 
 

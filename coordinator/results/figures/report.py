@@ -144,8 +144,9 @@ def headline(run: History) -> str:
     faults = sum(link.missing["wall"] for link in run.links.values())
     attackers = run.started.attackers
     links = count(len(link_losses(run)), "changing link" if run.started.links_change else "link")
+    clients = f" for {count(run.started.clients, 'client')}" if run.started.clients else ""
     return (
-        f"{count(run.num_devices, 'device')}, {links}, "
+        f"{count(run.num_devices, 'device')}{clients}, {links}, "
         f"{count(run.started.num_parameters, 'parameter')}; {run.ended.how} after {done}"
         + (f"; scores without {count(len(attackers), 'attacker')}" if attackers else "")
         + (f"; {count(len(run.died), 'device')} lost" if run.died else "")

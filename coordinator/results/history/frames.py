@@ -50,6 +50,7 @@ def rounds(run: History) -> pd.DataFrame:
     and with `training.evaluate = "mean"` the metrics of the averaged model, as `mean_model_<name>`.
     Only a run with a policy has the columns of its decisions, and only one with an analog radio those of
     the aggregation error and of its transceiver. Batteries that recharge add decisions and their `Charge`.
+    With `data.clients`, `client` is the one for which the device stood in.
     The last columns say what happened on the air, and what a channel function and a custom method logged.
     """
     joules, wall_s = [0.0] * run.num_devices, [0.0] * run.num_devices
@@ -58,6 +59,7 @@ def rounds(run: History) -> pd.DataFrame:
     logged: dict[tuple[int, int], dict[str, float]] = {}
     analog: dict[tuple[int, int], dict[str, float]] = {}
     charges: dict[tuple[int, int], dict[str, float]] = {}
+    clients: dict[tuple[int, int], dict[str, float]] = {}
     of_mean: dict[int, dict[str, float]] = {}
     on_air = _OnAir(run)
     for event in run.events:
@@ -76,6 +78,8 @@ def rounds(run: History) -> pd.DataFrame:
                 analog[event.device, event.round] = event.analog_values
             if event.charge:
                 charges[event.device, event.round] = event.charge._asdict()
+            if event.client is not None:
+                clients[event.device, event.round] = {"client": event.client}
             on_air.add(event)
             if event.choice:
                 choices[len(rows)] = event.choice
@@ -103,6 +107,7 @@ def rounds(run: History) -> pd.DataFrame:
     table["consensus_distance"] = table["round"].map(distances)
     for name in sorted(run.mean_model_curves):
         table[MEAN_MODEL + name] = table["round"].map({k: one.get(name, nan) for k, one in of_mean.items()})
+    table = _with_values(table, clients, "data_")
     table = _with_values(table, charges, "device_")
     table = _with_values(table, logged, "policy_")
     table = _with_values(table, analog, "transceiver_")

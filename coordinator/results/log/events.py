@@ -49,7 +49,9 @@ class Started(Message):
     addresses: tuple[str, ...] = ()
     """Address of each device for its neighbours."""
     num_samples: tuple[int, ...]
-    """Training samples of each device."""
+    """Training samples of each device; with `clients`, those of the mean client."""
+    clients: NonNegativeInt = 0
+    """The clients for which the devices stand in (`data.clients`); 0 if each is its own."""
     num_test: tuple[int, ...] = ()
     """Test samples of each device if they differ in number; they weight its metrics in means."""
     absent: tuple[NonNegativeInt, ...] = ()

@@ -80,6 +80,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Kind of radio; None in summaries of releases up to 0.5."""
     devices: int
     """Number of devices at the start."""
+    clients: int = 0
+    """Number of clients for which the devices stood in (`data.clients`); 0 if each was its own."""
     base_stations: int = 0
     """Number of devices among them without data: servers (`aggregation.server_trains = false`) or relays."""
     devices_lost: tuple[int, ...]

@@ -256,6 +256,8 @@ def _status_rows(runs: Sequence[SummaryFields]) -> Rows:
             + (f", diverged {list(s.devices_diverged)}" if s.devices_diverged else "")
         ),
     }
+    if any(s.clients for s in runs):
+        rows["clients"] = lambda s: f"{s.clients:,}" if s.clients else "-"
     if any(s.warnings for s in runs):
         rows["warnings"] = lambda s: str(len(s.warnings))
     if runs[0].faults_met:

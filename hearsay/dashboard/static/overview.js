@@ -43,6 +43,7 @@ function progress(run) {
   return [
     `round ${count(run.rounds)}${run.rounds_planned ? ` of ${count(run.rounds_planned)}` : ""}`,
     alive === run.devices.length ? all : `${alive} of ${all}`,
+    run.clients && plural(run.clients, "client"),
     run.valid && run.reading === null && (run.status === "finished" ? "valid" : "valid so far"),
     run.reading !== null && `${Math.floor(100 * run.reading)} % of the log read`,
   ].filter(Boolean).join(" · ");

@@ -84,7 +84,7 @@ def sweep_notes(runs: Iterable[StudyRun]) -> list[str]:
 
 
 def run_notes(runs: Sequence[StudyRun]) -> list[str]:
-    """Return how many runs have scores that need a remark, as for an earlier model or held-out rows."""
+    """Return the numbers of clients, and how many runs have scores that need a remark."""
     summaries = [run.summary for run in runs if run.summary]
     counts = {
         "runs that are scored on held-out training rows": sum(
@@ -97,4 +97,7 @@ def run_notes(runs: Sequence[StudyRun]) -> list[str]:
             bool(one.reach and one.reach.warnings) for one in summaries
         ),
     }
-    return [f"{what}: {count} of {len(summaries)}" for what, count in counts.items() if count]
+    cohorts = sorted({(one.clients, one.devices - one.base_stations) for one in summaries if one.clients})
+    sampled = first_few([f"{size:,} of {clients:,}" for clients, size in cohorts], 10, "; ")
+    notes = [f"clients in each round: {sampled}"] if cohorts else []
+    return [*notes, *(f"{what}: {count} of {len(summaries)}" for what, count in counts.items() if count)]

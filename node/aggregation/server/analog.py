@@ -96,7 +96,8 @@ class AnalogGather(Gather):
             if frame is None or not frame.is_void:
                 senders[device] = 1.0
         s, m = self._received.deliver()
-        link.receive_sum_(s, m, link.arrivals(senders, self._weights), wait_air_s=inf)
+        weights = dict(enumerate(round_.weights)) if round_.weights else self._weights
+        link.receive_sum_(s, m, link.arrivals(senders, weights), wait_air_s=inf)
         round_.ready_air_s = max(round_.ready_air_s, link.end_air_s)
         self._link.end_air_s = max(self._link.end_air_s, link.end_air_s)
         self._model.begin(round_)

@@ -81,6 +81,7 @@ class GlobalModel(Combiner):
     def begin(self, round_: Round) -> None:
         """Begin a round with the update of the server's device."""
         given = round_.chosen
+        self._weights = round_.weights or self._weights
         self.expect(chosen(self._experiment, round_.number, self._server) if given is None else given)
         if round_.update is not None:
             self.add_update_(self._server, round_.update, np.ones(self._layout.num_packets, dtype=np.bool_))

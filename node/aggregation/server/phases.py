@@ -44,6 +44,8 @@ class Round:
     """On a server: the time until which it has no use for a straggler, and sends it nothing [s]."""
     chosen: Sequence[int] | None = None
     """On a server: the devices that its policy lets send; None: those drawn from the seed."""
+    weights: Sequence[float] | None = None
+    """On a server: the weight of each device, if that depends on the round."""
     uplinks: list[Inbound] = field(default_factory=list)
     """On a server: the digital frames for which its phases listen."""
     unheard: set[int] = field(default_factory=set)

@@ -97,7 +97,8 @@ class Role(Aggregator):
             if contributes and ((choice := self._links.radio.choice) is None or choice.sends):
                 self._links.radio.sources.add_training()
         self._peers.leaves = is_last
-        self._exchange(Round(round_, update if contributes else None, self._links.radio.air_s))
+        sent = update if contributes else None
+        self._exchange(Round(round_, sent, self._links.radio.air_s, weights=self.device_weights))
         has_left = self._links.has_server_left(self._last_part)
         return Outcome(deadlines_missed=self._loop.end_round(), server_has_left=has_left)
 

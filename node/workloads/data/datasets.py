@@ -15,7 +15,7 @@ import torch
 
 from node.host.turns import current_turn, once
 from node.learning.inputs import Inputs
-from node.learning.source import InMemory, OnDemand, SampleSource, Share
+from node.learning.source import ClientSamples, InMemory, OnDemand, SampleSource, Share
 from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
 from node.workloads.data.held_out_groups import held_out_groups
 from node.workloads.data.image_reader import ImageUse, decoded, with_pixel_encoding
@@ -46,6 +46,7 @@ from node.workloads.pretrained.head import saved_head
 from node.workloads.pretrained.hub import revision_of
 from node.workloads.pretrained.images import image_format, takes_images
 from node.workloads.pretrained.texts import truncated_texts
+from protocol.components.loader import short
 from protocol.data.class_weights import (
     balanced_weights,
     class_weights,
@@ -61,9 +62,10 @@ from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.site_files import is_per_device, of_device
+from protocol.experiment.checks.clients import DEVICE_PER_CLIENT
 from protocol.experiment.evaluation import reads_only_test_file
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import learners
+from protocol.experiment.participation import learners, num_clients
 from protocol.experiment.sections.learning import Data, Model
 from protocol.partition import Indices, Labels, partition, too_few_samples
 from protocol.stored.evaluated_run import evaluated_data
@@ -112,10 +114,14 @@ class DeviceData:
             validation_groups, test_groups = held_out_groups(
                 self.found, mine, mine[is_held_out], self.rows.test
             )
+
+        def read(part: Indices) -> SampleSource:
+            return self._source(samples, self.rows.train[part], schema)
+
         return Share(
             self._source(samples, mine[~is_held_out], schema),
             test(),
-            weight=len(mine) * len(training) / schema.num_train if weighted else 1.0,
+            weight=len(mine) * num_clients(experiment) / schema.num_train if weighted else 1.0,
             class_weights=once(DeviceData._balanced_weights, self, schema)
             if experiment.task.balances_classes and not self.summary.is_local
             else class_weights(experiment, schema),
@@ -127,6 +133,7 @@ class DeviceData:
             all_rows=self._source(samples, self._all_rows(mine), schema)
             if experiment.has_final_rounds
             else None,
+            clients=ClientSamples(parts[training.start :], read) if experiment.data.clients else None,
             warnings=tuple(warnings),
         )
 
@@ -191,7 +198,7 @@ class DeviceData:
         return samples, test, parts, tuple(warnings)
 
     def parts(self, schema: Schema, tell: Callable[[str], None] | None = None) -> list[Indices]:
-        """Return for each device that uses these data its training indices; tell: as in `partition`."""
+        """Return the training indices of each device or client with these data; tell: as in `partition`."""
         experiment, data, num_train = self.experiment, self.experiment.data, len(self.rows.train)
         if self.summary.is_local:
             return [np.arange(self.summary.num_train)]
@@ -209,7 +216,7 @@ class DeviceData:
         groups, num_empty = self.rows.groups, experiment.aggregation.num_base_stations
         return partition(
             labels,
-            experiment.devices,
+            num_empty + num_clients(experiment),
             data,
             seed=experiment.seed,
             groups=groups,
@@ -263,9 +270,15 @@ class DeviceData:
 
 
 def is_local(experiment: Experiment) -> bool:
-    """Say whether each device has data of its own; imports the file of a user's function."""
+    """Say whether each device has data of its own; imports the file of a user's function. Raises BadInput."""
     data = experiment.data
-    return takes_device(data, experiment.seed) if is_custom(data.kind) else is_per_device(data.file)
+    has_own = takes_device(data, experiment.seed) if is_custom(data.kind) else is_per_device(data.file)
+    if has_own and data.clients:  # the table of traits cannot see the parameters of a function
+        raise BadInput(
+            f"data.clients = {data.clients}: needs one data set to partition, but data.kind = "
+            f"{short(data.kind)} takes `device`; {DEVICE_PER_CLIENT}, or return all samples with their groups"
+        )
+    return has_own
 
 
 def open_data(
@@ -378,7 +391,7 @@ class _Request(NamedTuple):
 def _num_learners(experiment: Experiment) -> int:
     """Return `_Request.num_learners`. At a site, the split of a recipe gives way instead of being redrawn."""
     if not is_local(experiment):
-        return len(learners(experiment))
+        return num_clients(experiment)
     return 0 if any(plain_splits(experiment)) else 1
 
 

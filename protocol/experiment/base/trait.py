@@ -58,6 +58,9 @@ class Trait(Enum):
     PLAIN_UPLINKS = "digital uplinks without contention or error feedback", Reason.NOT_IMPLEMENTED
     FRESH_UPDATES = "a server that averages the updates of one round", Reason.NOT_IMPLEMENTED
     DRAWN_CLIENTS = "a server whose clients no policy chooses", Reason.NOT_IMPLEMENTED
+    ONLY_SAMPLING = "to be the only sampling of clients", Reason.DEFINITION
+    STATELESS = "clients that keep nothing between rounds", Reason.NOT_IMPLEMENTED
+    COMMON_DATA = "one data set to partition", Reason.DEFINITION
     ONE_DEADLINE = "a server without a second deadline in simulated time", Reason.NOT_IMPLEMENTED
     POLLING = "a server that gives each client the channel in turn", Reason.NOT_IMPLEMENTED
     OVERHEARD = "the separate messages of honest devices", Reason.PHYSICS

@@ -40,6 +40,12 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
             f"data.num_samples = {experiment.data.num_samples}: must be at least "
             f"{2 * experiment.data.num_classes}, two for each of {experiment.data.num_classes} classes"
         )
+    num_training = experiment.devices - experiment.aggregation.num_base_stations
+    if 0 < experiment.data.clients < num_training:
+        yield (
+            f"data.clients = {experiment.data.clients}: too few for the {num_training} devices that each "
+            "stand in for one in a round; raise it, or lower devices"
+        )
     yield from _check_list_lengths(experiment)
     yield from _check_mobility(experiment)
     yield from check_trace(experiment)

@@ -14,6 +14,7 @@ from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.base.trait import Reason, Trait
 from protocol.experiment.checks.changing import has_link_memories
+from protocol.experiment.checks.clients import CLIENT_PARTS
 from protocol.experiment.checks.part import Part
 from protocol.experiment.checks.secure import SECURE_PARTS
 from protocol.experiment.sections.aggregation import IS_ROBUST
@@ -233,6 +234,7 @@ PARTS: tuple[Part, ...] = (
         breaks=(T.ALL_HAVE_DATA, T.EQUALS, T.FIXED_STEPS),
         because=dict.fromkeys(_FOR_RELAYS, Reason.NOT_IMPLEMENTED),
     ),
+    *CLIENT_PARTS,
     # Graphs
     Part("graph.kind", "star", needs=(T.ONE_SERVER,), only=_has_edges_by_round),
     Part(

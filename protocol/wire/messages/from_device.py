@@ -275,6 +275,8 @@ class Report(Message):
     others."""
     local_steps: NonNegativeInt | None
     """Local steps that the device took; None only in logs of format 1 that do not tell."""
+    client: NonNegativeInt | None = None
+    """With `data.clients`: the client for which the device stood in, counted from 0."""
     metrics: dict[str, float] = Field(default_factory=dict)
     """Metrics of the task on the test set; empty if the round was not evaluated."""
     classes: ClassReport | None = None
