@@ -23,6 +23,7 @@ PARTITION_SETTINGS = ("partition", "dirichlet_alpha", "shards_per_device", "min_
 _KEPT = (
     LOOP,
     *(f"data.{name}" for name in PARTITION_SETTINGS),
+    "data.clients",  # refused, since a script would silently run without its clients
     "model.local",
     "model.shared",
     "training.allow_divergence",
