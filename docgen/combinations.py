@@ -50,6 +50,7 @@ FEATURES: Mapping[str, Mapping[str, Settings]] = {
         "Push-sum": {"aggregation.method": "push_sum"},
         "Outer optimiser": {"aggregation.correction": "outer"},
         "SCAFFOLD": _SERVER | {"aggregation.correction": "scaffold"},
+        "Many clients": _SERVER | {"data.clients": 100},
     },
     "[Compression](compression.md)": {
         "Quantisation": {"codec.kind": "int8"},

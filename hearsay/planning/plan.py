@@ -454,9 +454,10 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
         )
     samples, batch = [sum(row) for row in described.samples_per_class], experiment.training.batch_size
     samples = samples[experiment.aggregation.num_base_stations :]
+    holder = experiment.data.holder
     if min(samples) < batch and not experiment.training.local_epochs:
         yield (
-            f"training.batch_size = {batch}: devices with fewer samples (at least {min(samples)}) compute "
+            f"training.batch_size = {batch}: {holder}s with fewer samples (at least {min(samples)}) compute "
             f"less than planned"
         )
     if experiment.data.clients and experiment.training.local_epochs and max(samples) > min(samples) + 1:
@@ -476,8 +477,8 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
         )
     if experiment.training.device_weights == "equal" and max(samples) >= UNEQUAL * min(samples):
         yield (
-            f"training.device_weights = equal: devices have {min(samples)} to {max(samples)} samples but the "
-            f"same weight; `samples` weights them by their number"
+            f"training.device_weights = equal: {holder}s have {min(samples)} to {max(samples)} samples but "
+            f"the same weight; `samples` weights them by their number"
         )
 
 

@@ -91,6 +91,8 @@ class Task(ABC):
     def prepare(self, data: Samples, generator: torch.Generator) -> Samples:
         """Return the samples to train on. It is called once, before the first round.
 
+        With `data.clients`, it is also called for the client of each round, always with that client's seed.
+
         Args:
             data: The training samples of the device.
             generator: A seeded generator on the CPU.

@@ -218,6 +218,11 @@ class Data(Section):
         return tuple(filter(None, [self.text] if isinstance(self.text, str) else self.text))
 
     @property
+    def holder(self) -> str:
+        """What messages call the owner of a part of the samples."""
+        return "client" if self.clients else "device"
+
+    @property
     def has_encoder(self) -> bool:
         """Whether a fixed function turns the samples into vectors."""
         return self.encoder != "none"
