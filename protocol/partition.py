@@ -57,7 +57,8 @@ def partition(
 def too_few_samples(data: Data, seed: int) -> str:
     """Return the part of a warning that says why a partition or a test set is drawn again."""
     least = data.min_samples_per_device
-    return f"the draw of seed {seed} gives a device fewer than data.min_samples_per_device = {least} samples"
+    whom = f"one of data.clients = {data.clients}" if data.clients else "a device"
+    return f"the draw of seed {seed} gives {whom} fewer than data.min_samples_per_device = {least} samples"
 
 
 def _usable_draw(draw: Callable[[int], Drawn], seed: int) -> tuple[Drawn, bool]:
@@ -94,11 +95,12 @@ def _drawn(
 
 def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
     """Raise BadInput if there are too few samples for the devices, whatever the labels are."""
+    where = f"data.clients = {data.clients}" if data.clients else "data"
     if num_samples < num_devices * data.min_samples_per_device:
         raise BadInput(
-            f"data: {num_samples} training samples cannot give {num_devices} devices "
+            f"{where}: {num_samples} training samples cannot give {num_devices} {data.holder}s "
             f"{data.min_samples_per_device} each (data.min_samples_per_device); at most "
-            f"{num_samples // data.min_samples_per_device} devices fit"
+            f"{num_samples // data.min_samples_per_device} {data.holder}s fit"
         )
     num_shards = num_devices * data.shards_per_device
     if data.partition == "shards" and (
@@ -107,8 +109,14 @@ def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
     ):
         raise BadInput(
             f"data.shards_per_device = {data.shards_per_device}: {num_samples} training samples are too few "
-            f"for {num_shards} shards and {data.min_samples_per_device} samples per device; lower it"
+            f"for {num_shards} shards and {data.min_samples_per_device} samples per {data.holder}; "
+            f"lower it{_or_clients(data)}"
         )
+
+
+def _or_clients(data: Data) -> str:
+    """Return the end of an advice to lower a setting."""
+    return f", or data.clients = {data.clients}" if data.clients else ""
 
 
 def can_partition(groups: Indices, num_devices: int, data: Data, seed: int) -> bool:
@@ -156,7 +164,7 @@ def _by_group(
     if num_groups < num_devices:
         raise BadInput(
             f"data.partition = groups: {num_groups} groups are too few for "
-            f"{num_devices} devices; lower devices"
+            f"{num_devices} {data.holder}s; lower {'data.clients' if data.clients else 'devices'}"
         )
     order = np.arange(len(sizes)) if num_groups == num_devices else rng.permutation(len(sizes))
     owner, held = np.zeros(len(sizes), dtype=np.int64), np.zeros(num_devices, dtype=np.int64)
@@ -165,10 +173,10 @@ def _by_group(
         held[owner[group]] += sizes[group]
     if held.min() < data.min_samples_per_device:
         raise _SmallDevice(
-            f"data.min_samples_per_device = {data.min_samples_per_device}: by groups, a device has only "
-            f"{held.min()} samples; lower it"
+            f"data.min_samples_per_device = {data.min_samples_per_device}: by groups, a {data.holder} has "
+            f"only {held.min()} samples; lower it{_or_clients(data)}"
         )
-    return [np.flatnonzero(owner[groups] == device) for device in range(num_devices)]
+    return np.split(np.argsort(owner[groups], kind="stable"), np.cumsum(held)[:-1])
 
 
 def _own(
@@ -192,20 +200,24 @@ def _own(
         arrays = split(num_empty + num_devices)[num_empty:]
     are_indices = all(part.ndim == 1 and (part.dtype.kind in "iu" or not len(part)) for part in arrays)
     if len(arrays) != num_devices or not are_indices:
-        each = "client" if num_empty else "device"
+        each = "of data.clients" if data.clients else "client" if num_empty else "device"
         raise BadInput(f"{where}: must return a list of {num_devices} arrays of indices, one for each {each}")
     parts = [part.astype(np.int64) for part in arrays]
     every = np.concatenate(parts)
     if len(every) and not 0 <= every.min() <= every.max() < len(labels):
         raise BadInput(f"{where}: returns an index outside of 0 to {len(labels) - 1}")
     if len(np.unique(every)) < len(every):
-        raise BadInput(f"{where}: assigns a sample to two devices; assign each sample at most once")
+        raise BadInput(f"{where}: assigns a sample to two {data.holder}s; assign each sample at most once")
     least = min(map(len, parts))
     if least < data.min_samples_per_device:
         hint = "; for a device without data, set aggregation.server_trains = false or aggregation.relays"
+        if data.clients:
+            hint = f"; lower it{_or_clients(data)}"
+        elif num_empty or len(parts[0]):
+            hint = ""
         raise _SmallDevice(
-            f"{where}: gives a device {least} samples, below data.min_samples_per_device = "
-            f"{data.min_samples_per_device}{'' if num_empty or len(parts[0]) else hint}"
+            f"{where}: gives a {data.holder} {least} samples, below data.min_samples_per_device = "
+            f"{data.min_samples_per_device}{hint}"
         )
     return parts
 

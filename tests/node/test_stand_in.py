@@ -254,7 +254,7 @@ def test_a_data_function_for_each_device_is_refused():
     [
         (["data.clients=21"], SMALL, "data.clients = 21: 160 training samples cannot give 21 clients 8 each"),
         (["data.clients=9"], own_data("persons"), "8 groups are too few for 9 clients; lower data.clients"),
-        (["data.min_samples_per_device=4"], own_data("persons"), "by groups, a client has only 3 samples"),
+        (["data.min_samples_per_device=4"], own_data("persons"), "client has only 3 samples.* data.clients"),
     ],
 )
 def test_messages_about_the_partition_speak_of_clients(settings, table, message):
