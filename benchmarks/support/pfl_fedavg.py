@@ -50,7 +50,7 @@ class Evaluation(TrainingProcessCallback):  # type: ignore[misc]
 
     def __init__(self, network: nn.Module, x: torch.Tensor, y: torch.Tensor, rounds: set[int]) -> None:
         self._network = network
-        self._batches = list(zip(x.split(TEST_BATCH), y.split(TEST_BATCH), strict=True))
+        self._batches = list(zip(torch.split(x, TEST_BATCH), torch.split(y, TEST_BATCH), strict=True))
         self._rounds = rounds
         self.accuracy = 0.0
 
