@@ -114,6 +114,8 @@ def settings_called(name: str) -> list[str]:
     known = [*PRESETS, *all_fields()]
     if word in known:
         return [word]
+    if word == "clients":  # as other tools mean it; data.clients suits only some runs with a server
+        return ["devices"]
     by_short_name = [key for key in known if key.endswith(f".{word}")]
     return by_short_name or [key for key, names in _COMMON_NAMES.items() if word in names.split()]
 
