@@ -4,8 +4,10 @@ Every split is complete and disjoint, and a pure function of its arguments. BadI
 be met; only a base station is left empty.
 """
 
+import json
 from collections.abc import Callable, Iterable, Mapping
-from typing import TypeVar
+from dataclasses import dataclass
+from typing import Any, TypeAlias, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -14,14 +16,23 @@ from protocol.components.loader import call, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import Data
+from protocol.host.progress import report_progress
 from protocol.random_streams import Purpose, stream
 from protocol.redraws import passes, usable_seed
+from protocol.wording import count
 
 Indices = npt.NDArray[np.int64]
 Labels = npt.NDArray[np.int64 | np.float32]
 Drawn = TypeVar("Drawn")
+Remember: TypeAlias = Callable[[str, Callable[[], str]], str]
+"""Returns the result of a slow function, which another process may have stored under the same key."""
 _MAX_DRAWS = 1000
+_QUICK_DRAWS = 20
 _FEW_DEVICES = 3
+_HOPELESS_DEVICES = 40
+"""If every quick draw leaves so many devices too small, another is usable with a chance of about exp(-40)."""
+_HOPELESS_ALPHA = 10
+"""Above it, the sizes of devices depend on each other by rounding, and that chance can be far higher."""
 
 
 class _SmallDevice(BadInput):
@@ -37,21 +48,29 @@ def partition(
     groups: Indices | None = None,
     num_empty: int = 0,
     tell: Callable[[str], None] | None = None,
+    remember: Remember = lambda _, search: search(),
 ) -> list[Indices]:
     """Return the sorted sample indices of each device; together they cover labels, shape (num_samples, ...).
 
     groups: group of each sample, counted from 0; None if the data set has none.
     num_empty: the first so many devices are servers without data.
-    tell: gets a warning if the first draw leaves a device too few samples, and is therefore repeated.
+    tell: gets a warning if a draw leaves a device too few samples, and is therefore repeated or repaired.
+    remember: spares other processes a long search for Dirichlet shares.
     """
     num_devices -= num_empty
     check_num_samples(len(labels), num_devices, data)
-    parts, is_redrawn = _usable_draw(
-        lambda one: _drawn(labels, num_devices, data, one, groups, num_empty), seed
-    )
-    if is_redrawn and tell:
-        tell(f"data.partition = {short(data.partition)}: {too_few_samples(data, seed)}, so it is drawn again")
-    return parts
+    num_moved = 0
+    if data.partition in ("dirichlet", "quantity"):
+        parts, is_redrawn, num_moved = _skewed(labels, num_devices, data, seed, remember)
+    else:
+        parts, is_redrawn = _usable_draw(
+            lambda one: _drawn(labels, num_devices, data, one, groups, num_empty), seed
+        )
+    if tell and (is_redrawn or num_moved):
+        moved = f"the largest parts give {count(num_moved, 'sample')} of {len(labels):,} to the smallest"
+        repair = moved if num_moved else "it is drawn again"
+        tell(f"data.partition = {short(data.partition)}: {too_few_samples(data, seed)}, so {repair}")
+    return [np.arange(0)] * num_empty + [np.sort(part) for part in parts]
 
 
 def too_few_samples(data: Data, seed: int) -> str:
@@ -81,16 +100,11 @@ def _drawn(
             parts = np.array_split(rng.permutation(len(labels)), num_devices)
         case "shards":
             parts = _shards(labels, num_devices, data, rng)
-        case "dirichlet":  # one draw per label (Hsu et al., arXiv 1909.06335)
-            by_label = [np.flatnonzero(labels == label) for label in np.unique(labels)]
-            parts = _divide(by_label, num_devices, data, rng)
-        case "quantity":  # one draw for all samples: unequal amounts, equal label mix
-            parts = _divide([np.arange(len(labels))], num_devices, data, rng)
         case "groups":
             parts = _by_group(groups, num_devices, data, rng)
         case _:
             parts = _own(labels, num_devices, data, seed, groups, num_empty)
-    return [np.arange(0)] * num_empty + [np.sort(part) for part in parts]
+    return parts
 
 
 def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
@@ -125,16 +139,6 @@ def can_partition(groups: Indices, num_devices: int, data: Data, seed: int) -> b
         return False
     deal = passes(lambda one: _by_group(groups, num_devices, data, stream(one, Purpose.PARTITION)))
     return data.partition != "groups" or deal(seed)
-
-
-def check_split(num_samples: int | None, num_devices: int, data: Data, *, seed: int) -> None:
-    """Raise BadInput if no split gives every device enough samples, as far as it depends on no label."""
-    if num_samples is None:
-        return
-    check_num_samples(num_samples, num_devices, data)
-    if data.partition == "quantity":
-        rows = [np.arange(num_samples)]
-        _usable_draw(lambda one: _share_ends(rows, num_devices, data, stream(one, Purpose.PARTITION)), seed)
 
 
 def _shards(labels: Labels, num_devices: int, data: Data, rng: np.random.Generator) -> list[Indices]:
@@ -222,35 +226,98 @@ def _own(
     return parts
 
 
-def _divide(groups: list[Indices], num_devices: int, data: Data, rng: np.random.Generator) -> list[Indices]:
-    """Split each group over the devices by a Dirichlet draw, redrawn until every device has enough samples.
+def _skewed(
+    labels: Labels, num_devices: int, data: Data, seed: int, remember: Remember
+) -> tuple[list[Indices], bool, int]:
+    """Split by Dirichlet draws; also return whether that took another seed, and how many samples were moved.
 
+    `dirichlet` has a draw for each label (Yurochkin et al., arXiv 1905.12022), `quantity` a single one.
     Only the sizes are redrawn. The samples of each share are drawn last, uniformly at random.
     """
-    ends = _share_ends(groups, num_devices, data, rng)
-    shuffled = [rng.permutation(group) for group in groups]
-    pieces = [np.split(group, end[:-1]) for group, end in zip(shuffled, ends, strict=True)]
-    return [np.concatenate(share) for share in zip(*pieces, strict=True)]
-
-
-def _share_ends(groups: list[Indices], num_devices: int, data: Data, rng: np.random.Generator) -> Indices:
-    """Draw the end of each device's share of each group, shape (num_groups, num_devices)."""
-    sizes = np.array([len(group) for group in groups])[:, np.newaxis]
-    best = 0
-    fewest_small = num_devices
-    for _ in range(_MAX_DRAWS):
-        shares = rng.dirichlet(np.full(num_devices, data.dirichlet_alpha), len(groups))
-        ends: Indices = np.rint(np.cumsum(shares, axis=1) * sizes).astype(np.int64)
-        held = np.diff(ends, prepend=0, axis=1).sum(axis=0)
-        num_small = int(np.count_nonzero(held < data.min_samples_per_device))
-        if not num_small:
-            return ends
-        best = max(best, int(held.min()))
-        fewest_small = min(fewest_small, num_small)
-    # Trying other seeds takes a hundred times as long, and is hopeless unless this one has come close.
-    fault = _SmallDevice if fewest_small <= min(_FEW_DEVICES, num_devices // 2) else BadInput
-    raise fault(
-        f"data.dirichlet_alpha = {data.dirichlet_alpha:g}: in {_MAX_DRAWS} draws over {num_devices} devices "
-        f"the smallest partition never exceeded {best} samples; raise it, or lower "
-        f"data.min_samples_per_device (now {data.min_samples_per_device})"
+    pools = [np.arange(len(labels))]
+    if data.partition == "dirichlet":
+        pools = [np.flatnonzero(labels == label) for label in np.unique(labels)]
+    shares = _DirichletShares(
+        tuple(map(len, pools)), num_devices, data.dirichlet_alpha, data.min_samples_per_device
     )
+    rng, is_redrawn = shares.generator(seed, remember)
+    ends = shares.draw(rng)
+    pieces = [np.split(rng.permutation(pool), end[:-1]) for pool, end in zip(pools, ends, strict=True)]
+    parts = [np.concatenate(share) for share in zip(*pieces, strict=True)]
+    return parts, is_redrawn, _top_up_(parts, data.min_samples_per_device, rng)
+
+
+def _top_up_(parts: list[Indices], least: int, rng: np.random.Generator) -> int:
+    """Move samples from the largest parts until each has `least`; return how many.
+
+    A part is ordered by label, so a run of its samples keeps the receiver skewed, too.
+    """
+    sizes = np.array([len(part) for part in parts])
+    num_missing = int(np.maximum(least - sizes, 0).sum())
+    for small in np.flatnonzero(sizes < least):
+        while sizes[small] < least:
+            large = sizes.argmax()
+            number = min(least - sizes[small], sizes[large] - least)
+            moved = rng.integers(sizes[large] - number + 1) + np.arange(number)
+            parts[small] = np.concatenate((parts[small], parts[large][moved]))
+            parts[large] = np.delete(parts[large], moved)
+            sizes[[small, large]] += number, -number
+    return num_missing
+
+
+@dataclass(frozen=True)
+class _DirichletShares:
+    """The search for shares of each pool of samples that give every device at least `least` samples."""
+
+    pool_sizes: tuple[int, ...]
+    num_devices: int
+    alpha: float
+    least: int
+
+    def draw(self, rng: np.random.Generator) -> Indices:
+        """Draw the end of each device's share of each pool, shape (num_pools, num_devices)."""
+        shares = rng.dirichlet(np.full(self.num_devices, self.alpha), len(self.pool_sizes))
+        sizes = np.array(self.pool_sizes)[:, np.newaxis]
+        ends: Indices = np.rint(np.cumsum(shares, axis=1) * sizes).astype(np.int64)
+        return ends
+
+    def generator(self, seed: int, remember: Remember) -> tuple[np.random.Generator, bool]:
+        """Return a generator whose next draw is usable if any is, and whether it is that of another seed."""
+        rng = stream(seed, Purpose.PARTITION)
+        state, fewest_small = self._best_draw(seed, _QUICK_DRAWS)
+        is_redrawn = False
+        if fewest_small >= _HOPELESS_DEVICES and self.alpha <= _HOPELESS_ALPHA:
+            return rng, False
+        if fewest_small:
+            key = f"{self}, seed {seed}, NumPy {np.__version__}"
+            state, is_redrawn = json.loads(remember(key, lambda: self._search(seed)))
+        rng.bit_generator.state = state or rng.bit_generator.state
+        return rng, is_redrawn
+
+    def _search(self, seed: int) -> str:
+        """Return as JSON the state before a usable draw, if any, and whether it needed another seed."""
+        try:
+            return json.dumps(_usable_draw(self._usable_state, seed), default=np.ndarray.tolist)
+        except BadInput:
+            return json.dumps((None, False))
+
+    def _usable_state(self, seed: int) -> Mapping[str, Any] | None:
+        state, fewest_small = self._best_draw(seed, _MAX_DRAWS)
+        if not fewest_small:
+            return state
+        # Trying other seeds takes a hundred times as long, and is hopeless unless this one has come close.
+        fault = _SmallDevice if fewest_small <= min(_FEW_DEVICES, self.num_devices // 2) else BadInput
+        raise fault(f"seed {seed} has no usable draw")
+
+    def _best_draw(self, seed: int, num_draws: int) -> tuple[Mapping[str, Any] | None, int]:
+        """Return the state before the first usable draw, and the least number of too small devices."""
+        rng = stream(seed, Purpose.PARTITION)
+        fewest_small = self.num_devices
+        for _ in range(num_draws):
+            report_progress()
+            state = rng.bit_generator.state
+            held = np.diff(self.draw(rng), prepend=0, axis=1).sum(axis=0)
+            fewest_small = min(fewest_small, int(np.count_nonzero(held < self.least)))
+            if not fewest_small:
+                return state, 0
+        return None, fewest_small

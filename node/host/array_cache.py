@@ -50,6 +50,11 @@ def cached(key: str, compute: Callable[[], Arrays]) -> Arrays:
         return arrays
 
 
+def cached_text(key: str, compute: Callable[[], str]) -> str:
+    """Return the text of a key, as `cached` does for arrays."""
+    return cached(key, lambda: {"text": as_array(compute().encode())})["text"].tobytes().decode()
+
+
 def as_array(text: bytes) -> Array:
     """Return bytes in the form that the cache keeps."""
     return np.frombuffer(text, np.uint8)

@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 import torch
 
+from node.host.array_cache import cached_text
 from node.host.turns import current_turn, once
 from node.learning.inputs import Inputs
 from node.learning.source import ClientSamples, InMemory, OnDemand, SampleSource, Share
@@ -222,6 +223,7 @@ class DeviceData:
             groups=groups,
             num_empty=num_empty,
             tell=tell,
+            remember=cached_text,
         )
 
     def classes(self, schema: Schema) -> Labels | None:
