@@ -28,6 +28,7 @@ from node.learning.global_state.device_globals import SharedArrays, require_own_
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
+from node.learning.privacy.accountant import SpendingNoise, plan_privacy
 from node.learning.privacy.steps import PrivateSteps, private_steps
 from node.learning.slowdown import SlowdownMeter
 from node.learning.source import Share
@@ -212,7 +213,12 @@ def _join_run(
 ) -> AbstractContextManager[Participant]:
     """Announce the model and the data of this device, and wait for the run to start."""
     data = learner.data
-    trains = session.welcome.device in learners(session.welcome.experiment)
+    experiment = session.welcome.experiment
+    device = session.welcome.device
+    num_samples = data.share.num_samples if device in learners(experiment) else 0
+    noise = of_worker(SpendingNoise) or SpendingNoise()
+    if learner.private:
+        noise.add(experiment.privacy, plan_privacy(experiment, device, num_samples))
     return take_part(
         session,
         learner.model,
@@ -222,13 +228,14 @@ def _join_run(
         weight=lambda _: data.share.weight,
         heartbeats=heartbeats,
         processor=name_processors([learner.model.x.device]),
-        num_samples=data.share.num_samples if trains else 0,
+        num_samples=num_samples,
         update_weight=data.share.weight,
         num_test=len(data.share.test),
         fingerprint=data.summary.fingerprint,
         score=score_of(learner.task),
         flops_per_sample=learner.flops_per_sample,
         warnings=learner.warnings,
+        spending_noise=noise.multiplier,
         needs_parameters=learner.needs_parameters,
     )
 

@@ -1,7 +1,7 @@
 """The plan of a run: model and data, graph and links, work, aggregation and theory."""
 
 from collections.abc import Callable, Iterator, Sequence
-from math import isfinite, nan
+from math import inf, isfinite, nan
 from statistics import fmean
 
 import numpy as np
@@ -43,14 +43,7 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import (
-    SERVER,
-    clusters_of,
-    learners,
-    num_chosen,
-    num_clients,
-    num_training,
-)
+from protocol.experiment.participation import SERVER, clusters_of, learners, num_chosen, num_clients
 from protocol.experiment.sections.aggregation import ROBUST_RULES
 from protocol.experiment.sized import has_variable_messages, with_method, with_sizes
 from protocol.link.access.medium_access import Access, duty_wait_s
@@ -59,6 +52,7 @@ from protocol.link.channel import frame_layout, planned_round_s
 from protocol.radio.custom_path_loss import path_loss_varies
 from protocol.radio.hardware import fleet
 from protocol.theory.fitted import best_rounds
+from protocol.unspent_epsilon import unspent_epsilon_warnings
 from protocol.wire.node_calls import Description
 from protocol.wire.secure_sum import link_bytes
 
@@ -122,9 +116,11 @@ def make_plan(
     aggregation, theory, collided = None, None, None
     unused: list[str] = []
     silence_s = duty_wait_s(experiment, access, int(degrees.max())) if has_links else 0.0
+    private = zip(described.private_steps, described.privacy_ends, strict=True)
+    most_steps = [inf if end is None else steps for steps, end in private]
     if has_server:
         costs = price_server(inputs)
-        run, aggregation = plan_server(inputs, described.private_steps, costs)
+        run, aggregation = plan_server(inputs, most_steps, costs)
         collided, sustained_s = costs.collided, _sustained_server_round_s(experiment, run, silence_s)
         always_late = () if has_variable_messages(experiment) else costs.always_late
         unused += unused_update_warnings(
@@ -134,7 +130,7 @@ def make_plan(
         first = compared or plan_gossip(inputs)
         if table := fitted_step_table(experiment, network, first):
             experiment = experiment.model_copy(update={"rounds": best_rounds(table)})
-        run = plan_work(experiment, network, first, described.private_steps)
+        run = plan_work(experiment, network, first, most_steps)
         collided, sustained_s = first.cost.collided, _sustained_round_s(experiment, first.cost)
         if has_links and (network.rounds or experiment.radio.contends):
             aggregation = plan_only_gossip(experiment, first)
@@ -359,15 +355,11 @@ def _device_weights(experiment: Experiment, described: Description) -> tuple[flo
 
 def _privacy_warnings(experiment: Experiment, described: Description) -> Iterator[str]:
     yield from described.epsilon_caveats
-    share = num_training(experiment) / len(learners(experiment))
-    rounds = [
-        most / (share * max(own.local_steps, 1))
-        for most, own in zip(described.private_steps, fleet(experiment), strict=False)
-    ][experiment.aggregation.num_base_stations :]
-    if isfinite(experiment.privacy.max_epsilon) and rounds and min(rounds) < experiment.rounds:
+    yield from unspent_epsilon_warnings(experiment, described.spending_noise)
+    if rounds := [round_ for round_ in described.privacy_ends if round_ is not None]:
         yield (
             f"privacy.max_epsilon = {experiment.privacy.max_epsilon:g} ends the training of the first device "
-            f"in round {int(min(rounds)) + 1} of {experiment.rounds}; later rounds only mix, and may be "
+            f"in round {min(rounds) + 1} of {experiment.rounds}; later rounds only mix, and may be "
             f"shorter than planned"
         )
 

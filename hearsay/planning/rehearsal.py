@@ -102,7 +102,7 @@ class SimulatedDevice(Account):
 
 
 def rehearse(
-    experiment: Experiment, network: Network, plan: EpochPlan, most_steps: Sequence[int] = ()
+    experiment: Experiment, network: Network, plan: EpochPlan, most_steps: Sequence[float] = ()
 ) -> list[SimulatedDevice]:
     """Simulate all rounds on all devices; raises BadInput if a device's budgets do not allow any round.
 

@@ -25,7 +25,7 @@ WAITS = "the server waits for the slowest sampled client"
 
 
 def plan_server(
-    inputs: CostInputs, most_steps: Sequence[int] = (), costs: ServerCosts | None = None
+    inputs: CostInputs, most_steps: Sequence[float] = (), costs: ServerCosts | None = None
 ) -> tuple[PlannedRun, PlannedAggregation]:
     """Return the work of all devices, and the mean aggregation of a round.
 

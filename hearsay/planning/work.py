@@ -92,7 +92,7 @@ class PlannedRun(FrozenWithInf):
 
 
 def plan_work(
-    experiment: Experiment, network: Network, plan: EpochPlan, most_steps: Sequence[int] = ()
+    experiment: Experiment, network: Network, plan: EpochPlan, most_steps: Sequence[float] = ()
 ) -> PlannedRun:
     """Simulate a run at expected costs; raises BadInput if a device's budgets do not allow one round."""
     simulated = rehearse(experiment, network, plan, most_steps)

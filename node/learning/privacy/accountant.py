@@ -17,6 +17,8 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Training
 from protocol.experiment.sections.privacy import LEAST_NOISE, Privacy
 from protocol.stored.privacy_spent import PrivacyPhase, PrivacySpent
+from protocol.training_rounds import training_rounds
+from protocol.unspent_epsilon import ENOUGH_SPENT
 
 ORDERS = (*(1 + tenths / 10 for tenths in range(1, 100)), *range(12, 64), 128, 256, 512)
 """Those of Opacus, and three more, without which epsilon never is below 0.1."""
@@ -40,13 +42,14 @@ def with_noise(experiment: Experiment, num_samples: int) -> Privacy:
     """Return the privacy settings of a device, with the noise and budget that `privacy.epsilon` implies.
 
     The noise depends only on the settings and the number of samples, so a device that resumes finds the same.
+    It allows for training in every round.
     Raises BadInput if no noise is enough.
     """
     privacy = experiment.privacy
     if not privacy.epsilon:
         return privacy
     rate = sampling_rate(experiment.training, num_samples)
-    num_steps = max(1, _planned_steps(experiment, num_samples))
+    num_steps = max(1, experiment.rounds * experiment.training.steps_per_round(num_samples))
     try:
         noise = _noise_multiplier(privacy.budget, privacy.delta, rate, num_steps)
     except ValueError as error:
@@ -66,23 +69,49 @@ def plan_privacy(experiment: Experiment, device: int, num_samples: int) -> Priva
     rate = sampling_rate(experiment.training, num_samples)
     accountant = Accountant(with_noise(experiment, num_samples), rate)
     accountant.require_a_step(device)
-    steps = accountant.allowed_steps(_planned_steps(experiment, num_samples))
-    return PrivacySpent(steps=steps, epsilon=accountant.epsilon(steps), phases=accountant.phases(steps))
+    rounds = training_rounds(experiment, device)
+    steps_per_round = experiment.training.steps_per_round(num_samples)
+    steps = accountant.allowed_steps(len(rounds) * steps_per_round)
+    return PrivacySpent(
+        steps=steps,
+        epsilon=accountant.epsilon(steps),
+        ended_in_round=next(iter(rounds[steps // steps_per_round :]), None),
+        phases=accountant.phases(steps),
+    )
 
 
-def _planned_steps(experiment: Experiment, num_samples: int) -> int:
-    return experiment.rounds * experiment.training.steps_per_round(num_samples)
+class SpendingNoise:
+    """Finds the common noise multiplier with which devices spend `privacy.epsilon` in their planned steps."""
+
+    def __init__(self) -> None:
+        self.multiplier: float | None = 0.0
+        """The least that suffices for all devices so far; None if there is no reason to lower the noise."""
+
+    def add(self, privacy: Privacy, planned: PrivacySpent) -> None:
+        """Take the plan of a further device into account."""
+        is_least = any(phase.noise_multiplier <= LEAST_NOISE for phase in planned.phases)
+        if not privacy.epsilon or planned.epsilon >= ENOUGH_SPENT * privacy.budget or is_least:
+            self.multiplier = None
+        if self.multiplier is None or not planned.phases:
+            return
+        [phase] = planned.phases
+        so_far = phase.model_copy(update={"noise_multiplier": self.multiplier})
+        if not self.multiplier or _epsilon([so_far], privacy.delta) > privacy.budget:  # a search is slow
+            rate = phase.sampling_rate
+            self.multiplier = _noise_multiplier(privacy.budget, privacy.delta, rate, phase.steps, ORDERS)
 
 
 @lru_cache(maxsize=256)
-def _noise_multiplier(epsilon: float, delta: float, rate: float, num_steps: int) -> float:
+def _noise_multiplier(
+    epsilon: float, delta: float, rate: float, num_steps: int, orders: tuple[float, ...] = WHOLE_ORDERS
+) -> float:
     found = opacus("accountants.utils").get_noise_multiplier(
         target_epsilon=epsilon,
         target_delta=delta,
         sample_rate=rate,
         steps=num_steps,
         epsilon_tolerance=EPSILON_TOLERANCE * epsilon,
-        alphas=WHOLE_ORDERS,
+        alphas=orders,
     )
     return max(LEAST_NOISE, float(found))
 
