@@ -115,6 +115,7 @@ class Recorder:
             correction_step=self._roster.correction_step,
             startup_wall_s=monotonic() - self._launched_s,
             at_sites=self._at_sites,
+            has_fixed_placement=self._folder.has_fixed_placement,
         )
         point, data = self._folder.resumes_at, self._roster.data
         self._folder.begin(data)

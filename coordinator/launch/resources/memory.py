@@ -5,15 +5,22 @@ from math import pi
 from coordinator.launch.describe import fetch, measure_for_workers, survey
 from coordinator.launch.resources.footprint import FORKED_BYTES, footprint, run_limit_bytes, trace_bytes
 from coordinator.launch.resources.host_share import usable_cores
-from coordinator.launch.resources.workers import IN_WORKERS, why_own_processes
+from coordinator.launch.resources.workers import (
+    IN_WORKERS,
+    clients_remedy,
+    coordinator_descriptors,
+    why_own_processes,
+)
 from coordinator.launch.trials import Trials
 from protocol.components.loader import short
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.workers import with_worker_size, worker_size
+from protocol.host.cgroup import free_memory_bytes
 from protocol.host.memory import require_free_memory
 from protocol.host.notes import note
+from protocol.host.system import raise_descriptor_limit
 from protocol.wire.node_calls import Sizes
 
 LARGE_FLEET = 100
@@ -24,8 +31,23 @@ LINK_BYTES = 1200
 """Memory of the coordinator for a link of the graph, measured on a complete graph."""
 
 
-def require_memory(experiment: Experiment, sizes: Sizes) -> None:
-    """Raise BadInput if the devices cannot fit; warn if they may not."""
+def why_no_processes(experiment: Experiment, sizes: Sizes | None) -> str:
+    """Return why a process per device does not fit on this host; empty if it does, as far as is known."""
+    run = footprint(experiment, sizes)
+    needed_bytes = run.memory_bytes if sizes else run.shared_bytes + run.num_processes * run.forked_bytes
+    need = f"a process for each of {experiment.devices} devices would need"
+    if needed_bytes > (free_bytes := free_memory_bytes()):
+        return f"{need} about {needed_bytes / 1e9:,.1f} GB of memory, and {free_bytes / 1e9:,.1f} GB are free"
+    if coordinator_descriptors(experiment) > (limit := raise_descriptor_limit()):
+        return f"{need} more than the limit of {limit} open files"
+    return ""
+
+
+def require_memory(experiment: Experiment, sizes: Sizes, wanted_files: int = 0) -> None:
+    """Raise BadInput if the devices cannot fit; warn if they may not.
+
+    wanted_files: the open files of larger workers, if only their limit has prevented these.
+    """
     model = experiment.model
     where = f"model.kind = {short(model.kind)}, with {sizes.num_parameters:,} parameters"
     lighter = "a smaller model or data set"
@@ -34,10 +56,12 @@ def require_memory(experiment: Experiment, sizes: Sizes) -> None:
         lighter = {"all": "model.train = lora", "lora": "model.train = head"}.get(model.train, lighter)
     elif worker_size(experiment) == 1 and experiment.devices >= LARGE_FLEET:
         lighter = IN_WORKERS
+    if wanted_files:
+        lighter = f"workers, which need {wanted_files} open files (ulimit -Hn is {raise_descriptor_limit()})"
     require_free_memory(
         footprint(experiment, sizes).memory_bytes,
         f"{where}: {experiment.devices} devices",
-        f"use fewer devices, a smaller training.batch_size, or {lighter}",
+        f"use fewer devices, a smaller training.batch_size, or {lighter}{clients_remedy(experiment)}",
     )
 
 

@@ -46,6 +46,8 @@ class Started(Message):
     """Process id of each device, on its own host."""
     devices_per_process: int | None = None
     """Devices in each process, of which the last may have fewer; None in logs before format 8."""
+    has_fixed_placement: bool = False
+    """Whether the user has set that number or a transport, which a resume keeps; false before 0.10."""
     addresses: tuple[str, ...] = ()
     """Address of each device for its neighbours."""
     num_samples: tuple[int, ...]
