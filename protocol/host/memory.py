@@ -16,13 +16,16 @@ def require_free_memory(needed_bytes: float, subject: str, remedy: str) -> None:
         subject: What needs the memory, in the plural, after the setting or file that causes it.
         remedy: What the user can do.
     """
+    if shortage := memory_shortage(needed_bytes):
+        line = f"{subject} {shortage}; {remedy}"
+        if needed_bytes > TOLERANCE * free_memory_bytes():
+            raise BadInput(line)
+        note(f"warning: {line}")
+
+
+def memory_shortage(needed_bytes: float) -> str:
+    """Return the end of a sentence that compares an estimate with the free memory; empty if it fits."""
     free_bytes = free_memory_bytes()
     if needed_bytes <= free_bytes:
-        return
-    line = (
-        f"{subject} need about {needed_bytes / 1e9:,.1f} GB of memory, and {free_bytes / 1e9:,.1f} GB are "
-        f"free; {remedy}"
-    )
-    if needed_bytes > TOLERANCE * free_bytes:
-        raise BadInput(line)
-    note(f"warning: {line}")
+        return ""
+    return f"need about {needed_bytes / 1e9:,.1f} GB of memory, and {free_bytes / 1e9:,.1f} GB are free"

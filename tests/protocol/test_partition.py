@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
-from protocol.partition import check_split, partition
+from protocol.partition import partition
 
 fixed = settings(derandomize=True, deadline=None)
 
@@ -47,7 +47,7 @@ def test_partition_invariants(labels, num_devices, data, seed):
     if not parts:
         assert refusal.startswith("data")
         if len(labels) >= num_devices * data.min_samples_per_device:
-            assert data.partition != "iid"  # an even split of enough samples is always possible
+            assert data.partition in ("shards", "groups")  # the others can always split enough samples
         return
     assert len(parts) == num_devices
     assert np.sort(np.concatenate(parts)).tolist() == list(range(len(labels)))
@@ -55,13 +55,6 @@ def test_partition_invariants(labels, num_devices, data, seed):
     assert all(np.all(np.diff(part) > 0) for part in parts)
     again = partition(labels, num_devices, data, seed=seed)
     assert [part.tolist() for part in again] == [part.tolist() for part in parts]
-
-
-def test_split_without_labels_is_checked_first():
-    uneven = Data(partition="quantity", dirichlet_alpha=1e-4, min_samples_per_device=70)
-    with pytest.raises(BadInput, match=r"data\.dirichlet_alpha"):
-        check_split(400, 4, uneven, seed=1)
-    check_split(400, 4, uneven.model_copy(update={"partition": "dirichlet"}), seed=1)  # depends on labels
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -154,12 +147,29 @@ def test_too_many_shards():
         partition(LABELS, 8, split, seed=1)
 
 
-def test_unlikely_partition():
-    """Only sizes are redrawn: a thousand draws over a million samples take much less than the time-out."""
-    split = Data(partition="dirichlet", dirichlet_alpha=0.01, min_samples_per_device=5000)
-    labels = np.arange(1_000_000) % 10
-    with pytest.raises(BadInput, match=r"^data\.dirichlet_alpha = 0\.01: in 1000 draws .*raise it, or lower"):
-        partition(labels, 150, split, seed=1)
+@pytest.mark.parametrize("kind", ["dirichlet", "quantity"])
+def test_many_skewed_clients_are_filled_from_the_largest(kind):
+    labels, lines = np.arange(50_000) % 10, []
+    data = Data(partition=kind, dirichlet_alpha=0.1)
+    parts = partition(labels, 1001, data, seed=1, num_empty=1, tell=lines.append)[1:]
+    assert np.sort(np.concatenate(parts)).tolist() == list(range(50_000))
+    # Without a minimum, the first draw is kept.
+    drawn = partition(labels, 1000, data.model_copy(update={"min_samples_per_device": 0}), seed=1)
+    gained = [len(np.setdiff1d(part, before)) for part, before in zip(parts, drawn, strict=True)]
+    assert gained == [max(8 - len(before), 0) for before in drawn]
+    [line] = lines
+    assert f"the largest parts give {sum(gained):,} samples of 50,000 to the smallest" in line
+    gave = np.array([len(part) < len(before) for part, before in zip(parts, drawn, strict=True)])
+    sizes = np.array([len(before) for before in drawn])
+    assert sizes[gave].min() >= sizes[~gave].max()
+    if kind == "dirichlet":
+        filled = [part for part, number in zip(parts, gained, strict=True) if number]
+        assert label_skew(filled, labels) > 0.75
+
+
+def test_a_repair_can_use_every_sample():
+    parts = partition(np.arange(800) % 3, 100, Data(partition="dirichlet", dirichlet_alpha=0.01), seed=1)
+    assert {len(part) for part in parts} == {8}
 
 
 def blocks(num_devices, form):

@@ -7,7 +7,7 @@ import signal
 import numpy as np
 import pytest
 
-from tests.support.runs import node_arguments, parameters
+from tests.support.runs import RUN_WALL_S, node_arguments, parameters
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -116,3 +116,23 @@ def test_external_workers_and_an_interruption(hold, hearsay, node, small):
     run.finish()
     assert run.events("ended")[0]["how"] == "stopped"
     assert len(list(run.out.glob("device-*.safetensors"))) == 5
+
+
+@pytest.mark.parametrize("asked", [(), ("--set", IN_WORKERS(1))], ids=["open", "asked"])
+def test_a_resume_on_a_smaller_host_chooses_workers_unless_processes_were_asked_for(
+    commands, small, tmp_path, asked
+):
+    out = tmp_path / "run"
+    first = commands.start(
+        "run", small, "--set=devices=4", "--set=rounds=1", *asked, "--out", out, "--no-figure"
+    )
+    assert "share worker" not in first.communicate(RUN_WALL_S)[1]
+    small_host = (
+        "from protocol.host import memory; memory.free_memory_bytes = lambda: 5e8\n"
+        "from coordinator.launch.resources import host_share; host_share.usable_cores = lambda: 1"
+    )
+    second = commands.start("resume", out, "--rounds=2", "--no-figure", before=small_host)
+    _, stderr = second.communicate(RUN_WALL_S)
+    assert second.returncode == 0, stderr
+    assert ("share worker" in stderr) == (not asked)
+    assert ("warning: model.kind" in stderr) == bool(asked)

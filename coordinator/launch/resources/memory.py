@@ -17,8 +17,7 @@ from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.workers import with_worker_size, worker_size
-from protocol.host.cgroup import free_memory_bytes
-from protocol.host.memory import require_free_memory
+from protocol.host.memory import memory_shortage, require_free_memory
 from protocol.host.notes import note
 from protocol.host.system import raise_descriptor_limit
 from protocol.wire.node_calls import Sizes
@@ -35,11 +34,11 @@ def why_no_processes(experiment: Experiment, sizes: Sizes | None) -> str:
     """Return why a process per device does not fit on this host; empty if it does, as far as is known."""
     run = footprint(experiment, sizes)
     needed_bytes = run.memory_bytes if sizes else run.shared_bytes + run.num_processes * run.forked_bytes
-    need = f"a process for each of {experiment.devices} devices would need"
-    if needed_bytes > (free_bytes := free_memory_bytes()):
-        return f"{need} about {needed_bytes / 1e9:,.1f} GB of memory, and {free_bytes / 1e9:,.1f} GB are free"
+    subject = f"{experiment.devices} devices with a process each would"
+    if shortage := memory_shortage(needed_bytes):
+        return f"{subject} {shortage}"
     if coordinator_descriptors(experiment) > (limit := raise_descriptor_limit()):
-        return f"{need} more than the limit of {limit} open files"
+        return f"{subject} exceed the limit of {limit} open files"
     return ""
 
 

@@ -9,6 +9,7 @@ from unittest.mock import MagicMock
 import pytest
 import yaml
 
+from coordinator.launch.launcher import USES_WORKERS, LocalLauncher
 from coordinator.launch.ray import RayProcesses, device_needs
 from coordinator.launch.resources import workers
 from coordinator.launch.resources.footprint import footprint
@@ -20,7 +21,7 @@ from hearsay.deploy.slurm import render_slurm
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import worker_size
-from protocol.wire.node_calls import Survey
+from protocol.wire.node_calls import Survey, WorkerTrial
 
 
 def fleet(devices, size="auto", **sections):
@@ -58,6 +59,61 @@ def test_auto(devices, sections, size):
 def test_too_many_open_files():
     with pytest.raises(BadInput, match=r"200 devices opens about \d+ files, and the limit is 1024"):
         workers.require_descriptors(fleet(400, 200))
+
+
+SAMPLED = {"aggregation": {"kind": "server", "participation": 0.1}}
+
+
+@pytest.fixture
+def prepare(monkeypatch):
+    """Return a function that prepares a single run on a host with four cores and 2 GB of free memory."""
+    launcher = "coordinator.launch.launcher"
+    monkeypatch.setattr(f"{launcher}.measure", lambda e, _: (False, surveyed(e.devices)))
+    monkeypatch.setattr(
+        f"{launcher}.measure_for_workers", lambda e, _: WorkerTrial(sizes=surveyed(e.devices))
+    )
+    monkeypatch.setattr("coordinator.launch.resources.host_share.usable_cores", lambda: 4)
+    monkeypatch.setattr("protocol.host.memory.free_memory_bytes", lambda: 2e9)
+
+    def prepared(devices, *, is_open=True, files=1024, **sections):
+        for module in ("workers", "memory"):
+            monkeypatch.setattr(
+                f"coordinator.launch.resources.{module}.raise_descriptor_limit", lambda: files
+            )
+        lines, experiment = [], fleet(devices, 1, resources={"gpus": "none"}, **sections)
+        found = LocalLauncher(is_placement_open=is_open, say=lines.append).prepare(experiment, None)
+        return found.worker_size, lines
+
+    return prepared
+
+
+def test_a_single_run_chooses_workers_only_where_it_must(prepare):
+    assert prepare(12) == (1, [])
+    size, (reason, choice) = prepare(100)
+    assert (size, choice) == (25, USES_WORKERS)
+    assert re.fullmatch(r"100 devices .* would need about \d\.\d GB of memory, and 2\.0 GB are free", reason)
+    assert prepare(12, aggregation={"kind": "server"}, data={"clients": 100}) == (3, [USES_WORKERS])
+    size, (reason, _) = prepare(40, files=150)
+    assert size > 1
+    assert reason.endswith("the limit of 150 open files")
+
+
+@pytest.mark.parametrize("asked", [{"is_open": False}, {"runtime": {"clock": "wall"}}])
+def test_a_fleet_that_must_have_processes_is_refused(prepare, asked):
+    with pytest.raises(BadInput, match=r"100 devices need about .* resources\.devices_per_process = auto$"):
+        prepare(100, **asked)
+
+
+@pytest.mark.parametrize("files", [200, 350])
+def test_a_refusal_names_enough_open_files(prepare, files):
+    """Workers fit in neither case; processes have enough files in the second, but too little memory."""
+    with pytest.raises(BadInput, match=r"open files.*ulimit -Hn") as refusal:
+        prepare(100, files=files, **SAMPLED)
+    line = str(refusal.value)
+    assert "auto" not in line
+    assert line.endswith("data.clients = 100, devices = 10 and aggregation.participation = 1")
+    enough = int(re.search(r"(?:limit to|which need) (\d+)", line)[1])
+    assert prepare(100, files=enough, **SAMPLED)[0] == 25
 
 
 @pytest.mark.parametrize(

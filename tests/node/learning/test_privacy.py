@@ -1,6 +1,7 @@
 """DP-SGD: accounting, sampling, clipping and noise, and what is refused."""
 
 import copy
+import re
 import sys
 from math import exp, sqrt
 from time import perf_counter
@@ -17,6 +18,7 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector
 
 from coordinator.results.summary.validity import spent_budgets
+from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
 from node.control.run_files import SharedRunFolder
 from node.learning.global_state.seeded import seeded
@@ -41,7 +43,7 @@ from protocol.radio.hardware import fleet
 from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
 from protocol.wire.frame import FLAG_VOID, Kind
 from tests.support.data import share_of
-from tests.support.rehearsal import experiment_of, rehearse
+from tests.support.rehearsal import experiment_of, rehearse, with_settings
 
 N = 40
 X = torch.randn(N, 6, generator=torch.Generator().manual_seed(0))
@@ -262,9 +264,52 @@ def test_a_run_spends_its_epsilon_as_planned():
     experiment = experiment_of(training={"batch_size": 4}, privacy={"epsilon": 2})
     described = describe(experiment)
     assert 1.98 < described.epsilon <= 2
+    assert described.spending_noise is None
     for device, reports in rehearse(experiment).reports.items():
         assert sum(one.local_steps for one in reports) == described.private_steps[device] == 2 * len(reports)
     assert prevents_extension(experiment) == "privacy.epsilon = 2"
+
+
+RESTS = {
+    "sampled": ("method=fedavg", "aggregation.participation=0.25"),
+    "base station": ("method=fedavg", "aggregation.participation=0.34", "aggregation.server_trains=false"),
+    "clusters": ("method=fedavg", "aggregation.participation=0.5", "aggregation.clusters=2"),
+    "asleep": ("graph.sleep_share=0.7",),
+}
+
+
+def resting(rest, *settings):
+    """Return the plan of four devices that rest in most rounds, and the rounds in which each has trained."""
+    experiment = with_settings("devices=4", "rounds=8", "training.batch_size=4", *RESTS[rest], *settings)
+    reports = rehearse(experiment).reports
+    steps = [[one.local_steps for one in reports[device]] for device in range(4)]
+    return make_plan(experiment, describer=describe), describe(experiment), steps
+
+
+@pytest.mark.parametrize("rest", RESTS)
+def test_the_plan_counts_the_rounds_of_training(rest):
+    plan, described, steps = resting(rest, "privacy.epsilon=2")
+    assert described.private_steps == tuple(map(sum, steps))
+    assert 0 < plan.epsilon < 1.9
+    assert not any("ends the training" in line for line in plan.warnings)
+
+
+@pytest.mark.parametrize("rest", ["sampled", "asleep"])
+def test_the_named_noise_spends_the_budget(rest):
+    plan, _, steps = resting(rest, "privacy.epsilon=8", "rounds=16")
+    [advice] = [line.partition("with this seed")[2] for line in plan.warnings if "will spend less" in line]
+    settings = ["=".join(found) for found in re.findall(r"(\S+) = ([\d.]+)", advice)]
+    advised, _, same_steps = resting(rest, "rounds=16", *settings)
+    assert plan.epsilon < 6.4 < 7.8 < advised.epsilon <= 8
+    assert same_steps == steps
+    assert not any("privacy.max_epsilon" in line for line in advised.warnings)
+
+
+def test_the_plan_knows_when_the_budget_of_a_sampled_client_ends():
+    *_, unlimited = resting("sampled", "privacy.noise_multiplier=1")
+    plan, _, steps = resting("sampled", "privacy.noise_multiplier=1", "privacy.max_epsilon=2.8")
+    first = np.flatnonzero((np.array(steps) < unlimited).any(axis=0))[0]
+    assert any(f"first device in round {first + 1} of 8" in line for line in plan.warnings)
 
 
 def test_repeated_steps_never_exceed_epsilon(tmp_path):

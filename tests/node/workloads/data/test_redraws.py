@@ -7,7 +7,7 @@ from node.workloads.data.datasets import forget_data, open_all
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.sections.learning import Data
-from protocol.partition import check_split, partition
+from protocol.partition import partition
 from protocol.random_streams import Purpose, stream
 
 SEEDS = range(12)
@@ -60,20 +60,38 @@ def test_groups_are_dealt_again():
 @pytest.mark.parametrize(("kind", "alpha"), [("dirichlet", 0.2), ("quantity", 0.3)])
 def test_dirichlet_shares_are_drawn_again(monkeypatch, kind, alpha):
     monkeypatch.setattr("protocol.partition._MAX_DRAWS", 3)
+    monkeypatch.setattr("protocol.partition._QUICK_DRAWS", 1)
     data = Data(partition=kind, dirichlet_alpha=alpha)
     redrawn = set()
     for seed in SEEDS:
-        check_split(200, 4, data, seed=seed)
         lines = []
         assert min(map(len, partition(np.arange(200) % 2, 4, data, seed=seed, tell=lines.append))) >= 8
-        redrawn.add(len(lines))
+        redrawn.add(sum("drawn again" in line for line in lines))
     assert redrawn == {0, 1}
 
 
-def test_hopeless_dirichlet_shares_are_refused_without_trials(monkeypatch):
+def test_hopeless_dirichlet_shares_are_repaired_without_trials(monkeypatch):
     monkeypatch.delattr("protocol.partition.usable_seed")
-    with pytest.raises(BadInput, match="in 1000 draws over 50 devices"):
-        partition(np.arange(1000) % 2, 50, Data(partition="dirichlet", dirichlet_alpha=0.01), seed=1)
+    parts = partition(np.arange(1000) % 2, 50, Data(partition="dirichlet", dirichlet_alpha=0.01), seed=1)
+    assert min(map(len, parts)) == 8
+
+
+@pytest.mark.parametrize("is_repaired", [False, True])
+def test_only_the_first_process_searches_for_shares(grouped, monkeypatch, is_repaired):
+    alpha = 0.01 if is_repaired else 1.5
+    experiment = grouped([50] * 8, "devices=20", "data.partition=dirichlet", f"data.dirichlet_alpha={alpha}")
+
+    def open_parts():
+        forget_data()
+        [data], schema = open_all(experiment, "classes")
+        lines = []
+        return [part.tolist() for part in data.parts(schema, lines.append)], lines
+
+    monkeypatch.setattr("protocol.partition._QUICK_DRAWS", 1)
+    first = open_parts()
+    assert any("largest parts" in line for line in first[1]) == is_repaired
+    monkeypatch.delattr("protocol.partition._usable_draw")
+    assert open_parts() == first
 
 
 def test_custom_partition_is_called_with_another_seed(tmp_path):
