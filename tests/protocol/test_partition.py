@@ -164,7 +164,7 @@ def test_many_skewed_clients_are_filled_from_the_largest(kind):
     assert sizes[gave].min() >= sizes[~gave].max()
     if kind == "dirichlet":
         filled = [part for part, number in zip(parts, gained, strict=True) if number]
-        assert label_skew(filled, labels) > 0.75
+        assert label_skew(filled, labels) > 0.9 * label_skew([part for part in drawn if len(part)], labels)
 
 
 def test_a_repair_can_use_every_sample():

@@ -68,9 +68,10 @@ SAMPLED = {"aggregation": {"kind": "server", "participation": 0.1}}
 def prepare(monkeypatch):
     """Return a function that prepares a single run on a host with four cores and 2 GB of free memory."""
     launcher = "coordinator.launch.launcher"
-    monkeypatch.setattr(f"{launcher}.measure", lambda e, _: (False, surveyed(e.devices)))
+    monkeypatch.setattr(f"{launcher}.measure", lambda e, _: (False, surveyed(e.devices, sample_bytes=64)))
     monkeypatch.setattr(
-        f"{launcher}.measure_for_workers", lambda e, _: WorkerTrial(sizes=surveyed(e.devices))
+        f"{launcher}.measure_for_workers",
+        lambda e, _: WorkerTrial(sizes=surveyed(e.devices, sample_bytes=64)),
     )
     monkeypatch.setattr("coordinator.launch.resources.host_share.usable_cores", lambda: 4)
     monkeypatch.setattr("protocol.host.memory.free_memory_bytes", lambda: 2e9)
