@@ -119,6 +119,8 @@ def _calibration_experiment(experiment: Experiment, num_rounds: int) -> Experime
         "evaluate": "all",
         "evaluate_every": 0,
     }
+    if experiment.data.clients:
+        raise BadInput("--calibrate: the bounds do not cover a server with data.clients; plan without it")
     table["aggregation"] = {"kind": "tree", "epoch_rounds": num_rounds}
     if experiment.codec.compresses:  # calibration needs exact means
         table["codec"] = {}

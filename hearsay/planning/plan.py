@@ -357,10 +357,12 @@ def _privacy_warnings(experiment: Experiment, described: Description) -> Iterato
     yield from described.epsilon_caveats
     yield from unspent_epsilon_warnings(experiment, described.spending_noise)
     if rounds := [round_ for round_ in described.privacy_ends if round_ is not None]:
+        is_unknown = experiment.has_decisions or experiment.aggregation.staleness_rounds
+        if_always = " if it trains in every round" if is_unknown else ""
         yield (
             f"privacy.max_epsilon = {experiment.privacy.max_epsilon:g} ends the training of the first device "
-            f"in round {min(rounds) + 1} of {experiment.rounds}; later rounds only mix, and may be "
-            f"shorter than planned"
+            f"in round {min(rounds) + 1} of {experiment.rounds}{if_always}; later rounds only mix, and "
+            "may be shorter than planned"
         )
 
 

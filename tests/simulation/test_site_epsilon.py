@@ -118,6 +118,15 @@ def test_a_run_that_starts_again_stays_within_the_policy(hospitals, monkeypatch,
     assert read_health(hospitals.folders[0]).privacy.total_epsilon == spent.epsilon <= 1.5
 
 
+def test_a_policy_admits_what_the_seed_lets_a_site_spend(hospitals):
+    hospitals.set_policy(max_epsilon=2.9)
+    sampled = {"method": "fedavg", "rounds": 8, "aggregation": {"participation": 0.5}}
+    fleet = hospitals.run(**sampled, **private(epsilon=3))
+    assert 0 < fleet.summary.epsilon <= 2.9
+    everyone = hospitals.run("everyone", method="fedavg", rounds=8, **private(epsilon=3))
+    assert everyone.exit_codes == [5, 5]
+
+
 def test_the_total_counts_a_run_that_has_used_the_folder_while_the_site_waited(hospitals, monkeypatch):
     hospitals.run("other", **private(epsilon=2))
     folder = hospitals.folders[0]

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from coordinator.launch.resources.workers import (
+    COORDINATOR_DESCRIPTORS,
     DESCRIPTORS_ALONE,
     WORKER_DESCRIPTORS,
     on_this_host,
@@ -61,8 +62,8 @@ BUCKETS = 10
 """Buffers of a device in units of `transport.bucket_bytes`, those mapped from neighbours included."""
 
 # Counted in the same runs. A process that sends frames without copying them has two ZeroMQ contexts.
-COORDINATOR_DESCRIPTORS, DESCRIPTORS_PER_DEVICE = 24, 4
-"""File descriptors of the coordinator: at the start, and for each device's process and two connections."""
+DESCRIPTORS_PER_DEVICE = 4
+"""File descriptors of the coordinator for each device's process and two connections."""
 DEVICE_DESCRIPTORS, DESCRIPTORS_PER_NEIGHBOUR = 42, 3
 """File descriptors of a device: at the start, and for each neighbour's two connections. Buffers in shared
 memory are left out: a device opens them only while half of its descriptors are free."""

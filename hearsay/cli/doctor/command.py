@@ -59,7 +59,8 @@ def doctor(
     """
     with report_errors():
         from coordinator.control.interrupt import Interrupt
-        from hearsay.cli.doctor.doctor import examine, examine_gpus, experiment_of
+        from hearsay.cli.doctor.doctor import QUICKSTART, examine, examine_gpus, experiment_of
+        from hearsay.sweeps.points.request import Request
         from hearsay.terminal.console import open_console
         from protocol.errors import BadInput, Interrupted
 
@@ -70,7 +71,11 @@ def doctor(
             raise BadInput("training.loop = script: the needs of a script are unknown; leave out FILE")
         with console.status("checking this machine"), Interrupt.caught() as interrupt:
             try:
-                diagnosis = examine_gpus(interrupt) if gpus else examine(experiment, out, interrupt, launcher)
+                if gpus:
+                    diagnosis = examine_gpus(interrupt)
+                else:
+                    is_open = Request(file or QUICKSTART, overrides or []).leaves_placement_open
+                    diagnosis = examine(experiment, out, interrupt, launcher, is_placement_open=is_open)
             except Interrupted as stopped:
                 typer.echo("hearsay: interrupted", err=True)
                 raise typer.Exit(EXIT_SIGNAL + interrupt.number) from stopped

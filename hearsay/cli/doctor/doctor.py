@@ -9,6 +9,8 @@ from coordinator.launch.describe import packet_error_tables
 from coordinator.launch.launcher import require_zmq
 from coordinator.launch.resources.footprint import Footprint, footprint
 from coordinator.launch.resources.gpus import query_gpus
+from coordinator.launch.resources.memory import why_no_processes
+from coordinator.launch.resources.workers import in_workers, why_own_processes
 from coordinator.network.network import lay_out
 from coordinator.results.models import Frozen
 from hearsay.cli.doctor import capacity, clusters, containers, software
@@ -51,10 +53,16 @@ def experiment_of(file: Path | None, overrides: Iterable[str]) -> Experiment:
 
 
 def examine(
-    experiment: Experiment, out: Path | None, interrupt: Interrupt, launcher: Launcher = "local"
+    experiment: Experiment,
+    out: Path | None,
+    interrupt: Interrupt,
+    launcher: Launcher = "local",
+    *,
+    is_placement_open: bool = False,
 ) -> Diagnosis:
     """Check this machine for an experiment, or the cluster of a launcher; out: the run folder.
 
+    is_placement_open: whether a local run may choose workers.
     Raises BadInput for an experiment that every machine would refuse, Interrupted after a signal.
     """
     if launcher not in ON_THIS_MACHINE:
@@ -63,7 +71,16 @@ def examine(
     if experiment.radio.packet_errors != "sionna":  # that needs a simulation, which may take hours
         lay_out(experiment, packet_error_tables(experiment))
     facts = probe(experiment, out, interrupt, launcher)
-    return diagnose(experiment, facts, footprint(experiment, facts.survey), launcher)
+    diagnosis = diagnose(experiment, facts, footprint(experiment, facts.survey), launcher)
+    may_switch = is_placement_open and launcher == "local" and not why_own_processes(experiment)
+    if may_switch and not diagnosis.starts and why_no_processes(experiment, facts.survey):
+        together = in_workers(experiment)
+        if diagnose(together, facts, footprint(together, facts.survey)).starts:
+            found = "a process per device does not fit, so hearsay run puts the devices into workers"
+            findings = (*diagnosis.findings, Finding(check="workers", status="green", found=found))
+            launchers = diagnosis.launchers | {"local": ()}
+            return diagnosis.model_copy(update={"starts": True, "launchers": launchers, "findings": findings})
+    return diagnosis
 
 
 def examine_gpus(interrupt: Interrupt) -> Diagnosis:

@@ -75,7 +75,7 @@ def plan_privacy(experiment: Experiment, device: int, num_samples: int) -> Priva
     return PrivacySpent(
         steps=steps,
         epsilon=accountant.epsilon(steps),
-        ended_in_round=next(iter(rounds[steps // steps_per_round :]), None),
+        ended_in_round=next(iter(rounds[steps // steps_per_round :]), None) if steps_per_round else None,
         phases=accountant.phases(steps),
     )
 
@@ -97,21 +97,20 @@ class SpendingNoise:
         [phase] = planned.phases
         so_far = phase.model_copy(update={"noise_multiplier": self.multiplier})
         if not self.multiplier or _epsilon([so_far], privacy.delta) > privacy.budget:  # a search is slow
-            rate = phase.sampling_rate
-            self.multiplier = _noise_multiplier(privacy.budget, privacy.delta, rate, phase.steps, ORDERS)
+            self.multiplier = _noise_multiplier(
+                privacy.budget, privacy.delta, phase.sampling_rate, phase.steps
+            )
 
 
 @lru_cache(maxsize=256)
-def _noise_multiplier(
-    epsilon: float, delta: float, rate: float, num_steps: int, orders: tuple[float, ...] = WHOLE_ORDERS
-) -> float:
+def _noise_multiplier(epsilon: float, delta: float, rate: float, num_steps: int) -> float:
     found = opacus("accountants.utils").get_noise_multiplier(
         target_epsilon=epsilon,
         target_delta=delta,
         sample_rate=rate,
         steps=num_steps,
         epsilon_tolerance=EPSILON_TOLERANCE * epsilon,
-        alphas=orders,
+        alphas=WHOLE_ORDERS,
     )
     return max(LEAST_NOISE, float(found))
 

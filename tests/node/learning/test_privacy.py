@@ -300,7 +300,7 @@ def test_the_named_noise_spends_the_budget(rest):
     [advice] = [line.partition("with this seed")[2] for line in plan.warnings if "will spend less" in line]
     settings = ["=".join(found) for found in re.findall(r"(\S+) = ([\d.]+)", advice)]
     advised, _, same_steps = resting(rest, "rounds=16", *settings)
-    assert plan.epsilon < 6.4 < 7.8 < advised.epsilon <= 8
+    assert plan.epsilon < 6.4 < 7.6 < advised.epsilon <= 8
     assert same_steps == steps
     assert not any("privacy.max_epsilon" in line for line in advised.warnings)
 
@@ -551,3 +551,8 @@ def test_refused_before_the_start(monkeypatch):
     monkeypatch.setitem(sys.modules, "opacus.validators", None)
     with pytest.raises(BadInput, match=r"needs opacus, which is not installed; run .*\[privacy\]"):
         describe(experiment_of(privacy=ON))
+
+
+def test_a_plan_without_local_steps_spends_nothing():
+    plan, _, _ = resting("sampled", "privacy.noise_multiplier=1", "training.local_steps=0")
+    assert plan.epsilon == 0
