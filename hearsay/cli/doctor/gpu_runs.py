@@ -76,6 +76,7 @@ def check_gpus(seen: Seen, survey: Survey | None, fault: str, interrupt: Interru
     yield Finding(check="versions", status="green", found="; ".join(versions))
     if not seen.gpus:
         remedy = "install or load the NVIDIA driver, so that nvidia-smi lists a GPU"
+        remedy += ", and install a build of torch with CUDA" if survey and not survey.torch_cuda else ""
         yield Finding(check="gpus", status="red", found=f"none ({seen.why})", remedy=remedy)
     elif survey is None:
         yield software.device(survey, fault)

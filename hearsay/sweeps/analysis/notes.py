@@ -93,6 +93,9 @@ def run_notes(runs: Sequence[StudyRun]) -> list[str]:
         "runs that end with the model of an earlier round, which validation has chosen": sum(
             one.best_round is not None and one.best_round < one.rounds for one in summaries
         ),
+        "runs in which devices left early, with their last scores": sum(
+            bool(one.devices_left) for one in summaries
+        ),
         "runs whose devices did not all learn together": sum(
             bool(one.reach and one.reach.warnings) for one in summaries
         ),

@@ -222,6 +222,12 @@ def test_parts_equal_the_whole(tuned, shell, tmp_path):
     assert_same_sweep(out, tuned[1])
     assert record(out)["warnings"] == record(tuned[1])["warnings"]
 
+    points = {name: run for name, run in run_ids(out).items() if name.startswith("points")}
+    sweep("--set", "rounds=4", "--part=2/2", "--tune-only")  # like an attempt that is stopped while it tunes
+    sweep()
+    assert run_ids(out).items() > points.items()
+    assert_same_sweep(out, tuned[1])
+
 
 @pytest.mark.processes
 def test_compare_tunes_each_variant(tuned, tmp_path):
