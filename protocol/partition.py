@@ -130,7 +130,7 @@ def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
 
 def _or_clients(data: Data) -> str:
     """Return the end of an advice to lower a setting."""
-    return f", or data.clients = {data.clients}" if data.clients else ""
+    return f", or lower data.clients (now {data.clients})" if data.clients else ""
 
 
 def can_partition(groups: Indices, num_devices: int, data: Data, seed: int) -> bool:

@@ -159,7 +159,10 @@ class LiveView:
         if self._phase is None:
             return self._heading()
         rows = self._state.devices
-        sent, lost = sum(row.packets_sent for row in rows), sum(row.packets_lost for row in rows)
+        # A receiver counts the losses, and its reports may be many rounds ahead of those of a worker.
+        shares = [completed / row.round if row.round > completed > 0 else 1 for row in rows]
+        sent = sum(row.packets_sent * share for row, share in zip(rows, shares, strict=True))
+        lost = sum(row.packets_lost * share for row, share in zip(rows, shares, strict=True))
         share = f", packets lost {lost / sent:.1%}" if sent and self._counts_packets() else ""
         figures = f"{self._means()}{share}{self._missing()}"
         if self._experiment.is_evaluation:

@@ -1,4 +1,4 @@
-"""What the live view shows before the first round."""
+"""The progress line of the live view."""
 
 from io import StringIO
 
@@ -26,3 +26,13 @@ def test_line_for_each_new_number_of_ready_devices(monkeypatch):
         "starting 3 devices: 2 ready",
         "run: round 0 of 5",
     ]
+
+
+def test_packet_loss_of_a_server_that_is_ahead_of_its_clients():
+    view = live_view.LiveView(Console(file=StringIO()), Experiment(devices=3, rounds=8), "run")
+    view.show(STARTED)
+    server, *clients = view._state.devices
+    server.round, server.packets_lost = 8, 80
+    for client in clients:
+        client.round, client.packets_sent = 1, 50
+    assert "packets lost 10.0%" in view._line(1)
