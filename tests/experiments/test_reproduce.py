@@ -13,8 +13,8 @@ from hearsay.papers.comparisons.links import joint_success, snr_db_for
 from hearsay.papers.comparisons.p2.analog import analog_over_snr
 from hearsay.papers.comparisons.p2.contraction import measured_contraction
 from hearsay.papers.comparisons.p2.loss_threshold import loss_threshold
-from hearsay.papers.comparisons.p2.paper import REGRESSION
-from hearsay.papers.comparisons.p2.success import accuracy_over_success
+from hearsay.papers.comparisons.p2.paper import QUADRATIC, REGRESSION
+from hearsay.papers.comparisons.p2.success import target_over_success
 from hearsay.papers.page.folder import Mark, page_folder
 from hearsay.papers.page.page import Call, write_page
 from hearsay.papers.papers import PAPERS, find_paper
@@ -117,7 +117,7 @@ def test_budgets_and_rounds_of_the_arms():
 
 
 def test_losses_of_the_arms():
-    comparison = accuracy_over_success(SOFTMAX, successes=(1.0, 0.5), seeds=(1,))
+    comparison = target_over_success(QUADRATIC, successes=(1.0, 0.5), promised_at=0.8, seeds=(1,))
     for (arm, _), experiment in experiments_of(comparison).items():
         there, back = lay_out(experiment).graph.edges[0, 1]["packet_loss"].values()
         assert (1 - there) * (1 - back) == pytest.approx(arm_of(arm)[1])
@@ -156,25 +156,6 @@ def test_contraction_verdict_of_a_slow_ring():
     comparison = measured_contraction(SOFTMAX, successes=(0.5,), seeds=(1, 2))
     shown = comparison.show(measured(comparison, lambda arm, seed: {"consensus_distance": float(seed)}))
     assert outcomes(shown)[1] == "contradicted"  # the distance was not reduced
-
-
-def test_p_min_verdicts():
-    comparison = accuracy_over_success(SOFTMAX, successes=(1.0, 0.9, 0.1), seeds=(1, 2, 3))
-
-    def fake_summary(arm, seed):
-        _, p = arm_of(arm)
-        return {"score_mean": 0.5 * (p > 0.2) + 0.01 * seed, "consensus_distance": 1e-3 / p**2}
-
-    shown = comparison.show(measured(comparison, fake_summary))
-    assert outcomes(shown) == ["supported", "supported", "supported"]
-    assert "at p = 0.1, accuracy is lower than without losses by 0.5" in shown.notes[0]
-    assert [row[4] == "no bound: below p_min" for row in shown.table.rows] == [False, False, True]
-    far = measured(
-        comparison, lambda arm, seed: fake_summary(arm, seed) | {"consensus_distance": 10.0 + seed}
-    )
-    assert outcomes(comparison.show(far)) == ["contradicted", "supported", "contradicted"]
-    harmless = measured(comparison, lambda arm, seed: fake_summary(arm, seed) | {"score_mean": 0.5})
-    assert outcomes(comparison.show(harmless)) == ["supported"] * 3  # p_min is only sufficient
 
 
 def test_loss_threshold_verdicts():

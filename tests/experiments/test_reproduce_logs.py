@@ -1,10 +1,8 @@
 """Comparisons that read logs and models, here of fake runs: final accuracies, budgets and gradients."""
 
-from math import inf, sqrt
+from math import inf
 
-import numpy as np
 import pytest
-from safetensors.numpy import save_file
 
 from coordinator.results.folder.run_folder import SUMMARY, write_whole
 from coordinator.results.history.history import history
@@ -15,15 +13,14 @@ from hearsay.papers.comparison import EXPERIMENTS, Measured
 from hearsay.papers.comparisons.p1.adaptive import adaptive_against_fixed
 from hearsay.papers.comparisons.p1.budgets import Candidates, over_budgets
 from hearsay.papers.comparisons.p1.equal_energy import accuracy_at
-from hearsay.papers.comparisons.p2.bounds import gradient, gradients_against_bounds
+from hearsay.papers.comparisons.p2.loss_threshold import loss_threshold
 from hearsay.papers.reproduce import RUNS, reproduce
 from protocol.experiment.files.toml_file import dump, load
 from protocol.host.storage.run_files import EXPERIMENT
-from protocol.wire.messages.from_device import SKETCH_SIZE, Calibration
 from tests.support.builders import make_cost, make_report
 from tests.support.fake_runs import experiments_of, fake_run
 
-DIGITS, SOFTMAX = EXPERIMENTS / "p1-digits.toml", EXPERIMENTS / "p2-digits-softmax.toml"
+DIGITS = EXPERIMENTS / "p1-digits.toml"
 SEEDS = (1, 2, 3)
 
 
@@ -136,51 +133,9 @@ def test_accuracy_at_an_energy(tmp_path):
     assert accuracy_at(3.1 * first, run) is None
 
 
-def sums(experiment, norms_sq):
-    """Return reports of devices with the same gradient, whose squared norm in each round is given."""
-    return [
-        make_report(
-            device,
-            round_,
-            run_id="r",
-            calibration=Calibration(
-                loss=1.0,
-                difference_norm_sq=0.0,
-                sketch=(sqrt(norm_sq / SKETCH_SIZE),) * SKETCH_SIZE,
-                secant=None,
-            ),
-        )
-        for round_, norm_sq in enumerate(norms_sq)
-        for device in range(experiment.devices)
-    ]
-
-
-@pytest.mark.parametrize(("factor", "expected"), [(0.5, "supported"), (1.5, "contradicted")])
-def test_gradient_verdicts(tmp_path, factor, expected):
-    comparison = gradients_against_bounds(SOFTMAX, successes=(1.0,), snrs_db=(10.0,), seeds=SEEDS)
-    # By hand from (15) and (24) of docs/theory.md: L = 6.5, sigma^2 = 0.4, zeta^2 = 3, Delta = 2.4,
-    # eta = 0.0065, tau = 1, K = 100, N = 5, W = J, so delta = 1.
-    b2 = 2 * 2.4 / (0.0065 * 100) + 6.5 * 0.0065 * 0.4 / 5 + (6.5 * 0.0065) ** 2 * (80 * 3 + 40 * 0.4)
-    # Models of squared norm 4 with weights 1/5 at an SNR of 10.
-    b3 = b2 + (1 / 5) ** 2 * 4 / 10 * (6.5 / (0.0065 * 5) + 20 / 7 * 6.5**2)
-
-    def fake_reports(arm, experiment, seed):
-        mean = factor * (1 + 0.001 * seed) * (b3 if arm.startswith("analog") else b2)
-        return (sums(experiment, (0.5 * mean, 1.5 * mean)),)
-
-    runs = fake_runs(tmp_path, comparison, fake_reports)
-    for run in runs.runs:
-        for device in range(5):
-            save_file({"w": np.full(4, 1.0, dtype=np.float32)}, run.folder / f"device-{device}.safetensors")
-    assert gradient(runs.runs[0]) == pytest.approx(factor * 1.001 * b2)
-    shown = comparison.show(runs)
-    assert [verdict.outcome for verdict in shown.verdicts] == [expected] * 2
-    assert [float(row[2].split(" ± ")[0]) for row in shown.table.rows] == pytest.approx([b2, b3], rel=0.01)
-
-
 def test_unreadable_log(tmp_path):
     """All runs are already finished, so no device is started."""
-    comparison = gradients_against_bounds(SOFTMAX, successes=(1.0,), snrs_db=(), seeds=SEEDS)
+    comparison = loss_threshold(EXPERIMENTS / "p2-digits.toml", {"CNN": {}}, successes=(0.5,), seeds=SEEDS)
     names = list(comparison.experiments())
     for name, ((arm, _), experiment) in zip(names, experiments_of(comparison).items(), strict=True):
         folder = tmp_path / RUNS / name

@@ -1,6 +1,7 @@
 """The second paper: equal resources of both schemes, and verdicts on upper bounds."""
 
 import runpy
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -10,10 +11,11 @@ import pytest
 import hearsay
 from coordinator.network.network import lay_out
 from hearsay.papers.comparison import EXPERIMENTS, Measured, Run
-from hearsay.papers.comparisons.p2 import accumulation, complexity, schemes
+from hearsay.papers.comparisons.p2 import accumulation, bounds, complexity, schemes, success
 from hearsay.papers.comparisons.p2.paper import FOUR_DEVICES, PAPER, QUADRATIC
 from hearsay.papers.comparisons.p2.scaling import SCORE
 from hearsay.papers.pilot import pilot_of
+from hearsay.papers.reproduce import reproduce
 from protocol.link.access.medium_access import plan_turns
 from protocol.link.channel import frame_layout
 from tests.support.fake_runs import experiments_of, fake_run, summary
@@ -99,8 +101,17 @@ def test_verdicts_on_both_schemes(fault, expected):
         }
         return usual | special.get(arm, {})
 
-    comparison = both_schemes()
-    assert outcomes(comparison, fake_runs(comparison, changes)) == [*expected, "supported", "contradicted"]
+    tuned, untuned = both_schemes(has_pilot=True), both_schemes()
+    assert outcomes(tuned, fake_runs(tuned, changes)) == [*expected, "supported", "contradicted"]
+    assert outcomes(untuned, fake_runs(untuned, changes)) == expected
+
+
+def test_quick_page_gives_no_verdict_on_the_accuracy_of_untuned_schemes():
+    [comparison] = PAPER.comparisons(quick=True, only=["schemes-digits"])
+    runs = fake_runs(comparison, lambda arm: {"air_s": 9.0, "joules_tx": 1.0, "joules": 3.0})
+    shown = comparison.show(Measured(tuple(runs)))
+    assert not [verdict for verdict in shown.verdicts if "accura" in verdict.claim]
+    assert "accuracy gets no verdict" in shown.caption
 
 
 def test_both_schemes_tune_their_step_among_equally_many_candidates():
@@ -120,7 +131,9 @@ def test_no_candidate_exceeds_the_capacity_of_a_channel_without_fading():
 @pytest.mark.parametrize(("num_models", "expected"), [(1, "supported"), (2, "inconclusive")])
 def test_verdicts_are_corrected_for_all_cells(num_models, expected):
     """The gains have t = 5.2 with two degrees of freedom; one cell needs 4.3, and two need 6.2."""
-    comparison = both_schemes(channels=(schemes.WEAK,), seeds=(2, 3, 4), num_models=num_models)
+    comparison = both_schemes(
+        channels=(schemes.WEAK,), seeds=(2, 3, 4), num_models=num_models, has_pilot=True
+    )
     usual = {"air_s": 9.0, "joules_tx": 1.0, "joules": 3.0}
     runs = [
         fake_run(arm, Path("nowhere"), one, summary(**usual, score_mean=0.6 + seed / 100 * ("analog" in arm)))
@@ -162,6 +175,70 @@ def test_complexity_is_judged_by_the_mean_over_the_rounds(first, expected):
     )
     runs = with_scores(fake_runs(comparison), lambda run: [first if "torus" in run.arm else 0.1, 0.0])
     assert outcomes(comparison, runs) == [expected]
+
+
+def bounds_and_success(successes, snrs_db, seeds):
+    common = {"promised_at": 0.8, "seeds": seeds}
+    return (
+        bounds.gradients_against_bounds(QUADRATIC, successes=successes, snrs_db=snrs_db, **common),
+        success.target_over_success(QUADRATIC, successes=successes, **common),
+    )
+
+
+def test_bounds_by_hand():
+    """(15) and (24) of docs/theory.md with the constants of the quadratics, and delta = 1."""
+    comparison, _ = bounds_and_success((1.0,), (0,), seeds=(1, 2))
+    eta, rounds = (comparison.arms[0].settings[key] for key in ("training.learning_rate", "rounds"))
+    b2 = 2 * 0.55 * 0.78**2 / (eta * rounds) + (1.5 * eta) ** 2 * 80 * 1.2
+    b3 = b2 + (1 / 8) ** 2 * (1.5 / (eta * 8) + 20 / 7 * 1.5**2)
+    runs = with_scores(fake_runs(comparison), lambda run: [0.1])
+    table = comparison.show(Measured(tuple(runs))).table
+    assert [float(row[2].split(" ± ")[0]) for row in table.rows] == pytest.approx([b2, b3], rel=0.01)
+
+
+@pytest.mark.parametrize("quick", [True, False])
+def test_untrained_models_exceed_every_bound_and_the_target(quick):
+    losses = runpy.run_path(str(EXPERIMENTS / "quadratics.py"))["losses"]
+
+    def at_the_start(run):
+        data = losses(run.seed, 8, 1.0, complexity.GAP)
+        return [np.square(data.x[0] * (data.x.shape[1] ** -0.5 - data.test_y[0])).sum()]
+
+    for comparison in PAPER.comparisons(quick=quick, only=["bounds", "success"]):
+        runs = with_scores(fake_runs(comparison), at_the_start)
+        assert set(outcomes(comparison, runs)) == {"contradicted"}
+
+
+@pytest.mark.parametrize(("missed_at", "expected"), [("p = 0.1", "supported"), ("p = 0.464", "contradicted")])
+def test_p_min_promises_nothing_below_it(missed_at, expected):
+    _, comparison = bounds_and_success((1.0, 0.1), (), seeds=(1, 2))
+    assert [arm.name for arm in comparison.arms] == ["p = 1", "p = 0.464", "p = 0.1"]
+    runs = with_scores(fake_runs(comparison), lambda run: [0.31 if run.arm == missed_at else 0.29])
+    assert outcomes(comparison, runs) == [expected]
+
+
+def without_working_links(arm):
+    """Every digital packet has bit errors, and analog senders almost never have the gain that they need."""
+    silent = {"radio.fading": "rayleigh", "radio.analog.gain_threshold": 9}
+    broken = silent if arm.name.startswith("analog") else {"radio.ber": 0.02}
+    return replace(arm, settings={**arm.settings, **broken})
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        pytest.param(without_working_links, "contradicted", id="broken"),
+        pytest.param(lambda arm: arm, "supported", id="working", marks=pytest.mark.release),
+    ],
+)
+def test_verdicts_on_b2_b3_and_p_min_depend_on_the_links(tmp_path, change, expected):
+    comparisons = bounds_and_success((0.464,), (20,), seeds=(201, 202))
+    page = reproduce(
+        [replace(one, arms=tuple(map(change, one.arms))) for one in comparisons], tmp_path, jobs=1
+    )
+    assert not page.failures
+    assert [verdict.outcome for one in page.sections for verdict in one.shown.verdicts] == [expected] * 3
 
 
 @pytest.mark.parametrize(("share", "expected"), [(0.01, "supported"), (1.1, "contradicted")])

@@ -22,9 +22,9 @@ from hearsay.papers.comparison import EXPERIMENTS as files, Arm
 from hearsay.papers.comparisons.p2.contraction import measured_contraction
 from hearsay.papers.comparisons.p1.energy import aggregation_energy
 from hearsay.papers.comparisons.p2.loss_threshold import loss_threshold
-from hearsay.papers.comparisons.p2.paper import REGRESSION
+from hearsay.papers.comparisons.p2.paper import QUADRATIC, REGRESSION
 from hearsay.papers.comparisons.p2.split import local_steps_at_equal_joules
-from hearsay.papers.comparisons.p2.success import accuracy_over_success
+from hearsay.papers.comparisons.p2.success import target_over_success
 
 seeds = (1, 2)
 softmax, digits, joules = (files / f"p2-digits{end}.toml" for end in ("-softmax", "", "-joules"))
@@ -50,10 +50,11 @@ def shortened(comparison, settings):
 def p2():
     split = local_steps_at_equal_joules(joules, local_steps=(60, 200), practical_rate=0.5, seeds=seeds[:1])
     short = {**REGRESSION, "rounds": 2, "devices": 4}
+    one_seed = {"promised_at": 0.8, "seeds": seeds[:1]}
     return (
         measured_contraction(softmax, successes=(1.0, 0.5), seeds=seeds),
-        shortened(accuracy_over_success(softmax, successes=(1.0, 0.5), seeds=seeds[:1]), {"rounds": 5}),
-        gradients_against_bounds(softmax, successes=(1.0,), snrs_db=(10,), seeds=seeds[:1]),
+        shortened(target_over_success(QUADRATIC, successes=(1.0,), **one_seed), {"rounds": 5}),
+        gradients_against_bounds(QUADRATIC, successes=(1.0,), snrs_db=(10,), **one_seed),
         loss_threshold(digits, {"regression": short}, successes=(1.0, 0.1), seeds=seeds),
         analog_over_snr(digits, short, snrs_db=(10,), seeds=seeds[:1]),
         shortened(split, {"budget.joules": 0.2}),
@@ -167,7 +168,7 @@ def test_page_continues_after_ctrl_c(tiny, tmp_path):
     assert len(list(out.glob("*.png"))) == 6
     found = verdicts(markdown)
     # There is no interval with a single seed.
-    assert found["From p_min on, the consensus distance is within the bound"] == "inconclusive"
+    assert found["From p_min on, the mean squared gradient norm meets the target"] == "inconclusive"
     ratio = re.search(r"^\| complete \| 0.5 \| ([0-9.]+) ± \S+ \| ([0-9.]+) ± \S+ \| 0.3 \|", markdown, re.M)
     success, left = map(float, ratio.groups())
     # Half of the 45 x 50 packets of each seed are lost, with a standard deviation of 0.01; the distance
@@ -175,7 +176,7 @@ def test_page_continues_after_ctrl_c(tiny, tmp_path):
     assert success == pytest.approx(0.5, abs=0.05)
     assert left == pytest.approx(0.3, abs=0.1)
     measured, bound = map(float, re.search(r"digital, p = 1 \| ([0-9.]+) \| ([0-9.]+)", markdown).groups())
-    assert 0.05 < measured < bound  # the squared gradient is below 0.5 at the start
+    assert 0.05 < measured < bound  # an untrained model has about 0.65
 
 
 @pytest.mark.long

@@ -10,6 +10,7 @@ from protocol.link.channel import frame_layout
 from protocol.radio.link_budget import packet_loss_probability
 from protocol.theory.fading_distributions import equally_likely_gains
 
+P_AXIS = "p, probability that a packet arrives in both directions"
 CLEAN_DB = 60.0
 """Mean SNR of links with next to no losses."""
 _LOWEST_DB = -30.0
@@ -64,3 +65,8 @@ def snr_db_for(experiment: hearsay.Experiment, success: float) -> float:
         lambda snr_db: joint_success(experiment, snr_db) - success, _LOWEST_DB, CLEAN_DB, xtol=1e-6
     )
     return round(found, 4)
+
+
+def arm_name(line: str, p: float) -> str:
+    """Return the name of a line's arm at p."""
+    return f"{line}, p = {p:g}" if line else f"p = {p:g}"

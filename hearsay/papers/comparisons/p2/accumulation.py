@@ -8,8 +8,8 @@ import numpy as np
 import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, written
 from hearsay.papers.comparisons.links import mixing_weights
+from hearsay.papers.comparisons.p2.complexity import training_of
 from hearsay.papers.comparisons.p2.scaling import SCORE, SLACK, proportional
-from hearsay.papers.comparisons.p2.success import training_of
 from hearsay.papers.curves import dots, dress, panels
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings

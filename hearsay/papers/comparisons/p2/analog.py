@@ -15,7 +15,7 @@ from hearsay.papers.comparison import (
     consensus_distance,
     total_j,
 )
-from hearsay.papers.comparisons.p2.success import accuracy_and_consensus
+from hearsay.papers.comparisons.p2.loss_threshold import accuracy_and_consensus
 from hearsay.papers.curves import legend
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings

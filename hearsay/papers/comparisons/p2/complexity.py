@@ -10,14 +10,13 @@ import numpy as np
 
 import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, written
-from hearsay.papers.comparisons.links import equal_weights, with_success
+from hearsay.papers.comparisons.links import arm_name, equal_weights, with_success
 from hearsay.papers.comparisons.p2.contraction import ring_weights
 from hearsay.papers.comparisons.p2.scaling import SCORE, proportional
-from hearsay.papers.comparisons.p2.success import arm_name
 from hearsay.papers.curves import PALE, Curve, Floats, draw_curves, dress, legend, panels
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
-from protocol.theory.constants import Constants
+from protocol.theory.constants import Constants, Training
 from protocol.theory.gossip.communication import communication_complexity
 from protocol.theory.gossip.contraction import consensus_rate, contraction
 
@@ -40,6 +39,7 @@ EPS, GAP = 0.3, 0.78
 without links end at three times the target, so both descent and mixing are needed to meet it."""
 CONSTANTS = Constants(smoothness=1.5, gradient_variance=0.0, heterogeneity=1.2, initial_gap=0.55 * GAP**2)
 """Upper bounds for the losses of p2-quadratic.toml."""
+GRADIENT_AXIS = "squared gradient norm, mean over devices and rounds"
 
 
 def complexity(
@@ -81,9 +81,8 @@ def _rate(graph: str, p: float) -> float:
     return consensus_rate(contraction(WEIGHTS[graph], p))
 
 
-def _promised(base: hearsay.Experiment, graph: str, p: float) -> Arm:
-    """Return the arm with the learning rate and the rounds of (20)."""
-    links: Settings = {"graph.kind": graph, **with_success(base, p)}
+def promised_settings(base: hearsay.Experiment, graph: str, p: float) -> Settings:
+    """Return a graph and a start, with the learning rate and the rounds that (20) gives for EPS at p."""
     eta, rounds = communication_complexity(
         CONSTANTS,
         num_devices=base.devices,
@@ -91,9 +90,21 @@ def _promised(base: hearsay.Experiment, graph: str, p: float) -> Arm:
         consensus_rate=_rate(graph, p),
         target=EPS,
     )
-    return Arm(
-        f"{arm_name(graph, p)}, {rounds} rounds by (20)",
-        {**links, "data.gap": GAP, "training.learning_rate": round(eta, 6), "rounds": rounds},
+    return {"graph.kind": graph, "data.gap": GAP, "training.learning_rate": round(eta, 6), "rounds": rounds}
+
+
+def _promised(base: hearsay.Experiment, graph: str, p: float) -> Arm:
+    settings = {**promised_settings(base, graph, p), **with_success(base, p)}
+    return Arm(f"{arm_name(graph, p)}, {settings['rounds']} rounds by (20)", settings)
+
+
+def training_of(base: hearsay.Experiment) -> Training:
+    """Return the training settings in the bounds, the same for all devices; without momentum."""
+    return Training(
+        learning_rate=base.training.learning_rate,
+        num_devices=base.devices,
+        num_local_steps=base.training.nominal_local_steps,
+        num_rounds=base.rounds,
     )
 
 

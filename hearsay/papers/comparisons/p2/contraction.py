@@ -23,8 +23,7 @@ from hearsay.papers.comparison import (
     packet_success,
     written,
 )
-from hearsay.papers.comparisons.links import equal_weights, with_success
-from hearsay.papers.comparisons.p2.success import P_AXIS, arm_name
+from hearsay.papers.comparisons.links import P_AXIS, arm_name, equal_weights, with_success
 from hearsay.papers.curves import Curve, Floats, draw_curves, dress, legend, panels, ticks_at
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings

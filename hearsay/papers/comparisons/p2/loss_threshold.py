@@ -4,6 +4,9 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+
 import hearsay
 from hearsay.papers.comparison import (
     Arm,
@@ -15,18 +18,13 @@ from hearsay.papers.comparison import (
     consensus_distance,
     packet_success,
 )
-from hearsay.papers.comparisons.links import with_success
-from hearsay.papers.comparisons.p2.success import (
-    P_AXIS,
-    TOLERANCE,
-    accuracy_and_consensus,
-    arm_name,
-    losses_of_accuracy,
-    most_with_losses,
-)
-from hearsay.papers.curves import INK, legend, mark
+from hearsay.papers.comparisons.links import P_AXIS, arm_name, with_success
+from hearsay.papers.curves import INK, Curve, draw_curves, dress, legend, mark, panels, ticks_at
 from hearsay.papers.verdicts import Case, Verdict, judge
 from hearsay.settings import Settings
+
+TOLERANCE = 0.02
+"""Loss of accuracy that counts as none."""
 
 
 def loss_threshold(
@@ -105,16 +103,16 @@ def _show_threshold(lines: Sequence[str], successes: Sequence[float], measured: 
 
 def _threshold_verdicts(measured: Measured, line: str, successes: Sequence[float]) -> tuple[Verdict, Verdict]:
     """Judge both sides of the loss threshold: few lost packets do no harm, many do."""
-    most, least = most_with_losses(successes), min(successes)
-    lost = measured.differences(arm_name(line, 1.0), arm_name(line, least), accuracy)
+    most = max(p for p in successes if p < 1)
+    least = min(successes)
     return (
         judge(
             f"{line}: at p = {most:g} accuracy is within {TOLERANCE:g} of that without losses",
-            losses_of_accuracy(measured, line, [most]),
+            [Case(f"p = {most:g}", _accuracy_lost(measured, line, most), high=TOLERANCE)],
         ),
         judge(
             f"{line}: at p = {least:g} accuracy is lower by more than {TOLERANCE:g}",
-            [Case(f"p = {least:g}", lost, low=TOLERANCE)],
+            [Case(f"p = {least:g}", _accuracy_lost(measured, line, least), low=TOLERANCE)],
         ),
     )
 
@@ -126,8 +124,26 @@ def _threshold(measured: Measured, line: str, successes: Sequence[float]) -> flo
     """
     found = None
     for p in sorted(successes, reverse=True):
-        mean = hearsay.estimate(measured.differences(arm_name(line, 1.0), arm_name(line, p), accuracy))
+        mean = hearsay.estimate(_accuracy_lost(measured, line, p))
         if mean is None or not mean.mean <= TOLERANCE:
             break
         found = p
     return found
+
+
+def accuracy_and_consensus(
+    measured: Measured, x_label: str, x: Sequence[float], lines: Mapping[str, Sequence[str]]
+) -> tuple[Figure, list[Axes]]:
+    """Draw accuracy and consensus distance side by side; lines: label -> its arm at each x."""
+    figure, [left, right] = panels(2)
+    dress(left, "test accuracy", x_label, "accuracy", aside="mean and 95 % interval")
+    dress(right, "consensus distance", x_label, "L2 distance to the mean parameters")
+    for axes, quantity in ((left, accuracy), (right, consensus_distance)):
+        curves = [Curve(label, x, measured.estimates(arms, quantity)) for label, arms in lines.items()]
+        draw_curves(axes, curves)
+        ticks_at(axes, x)
+    return figure, [left, right]
+
+
+def _accuracy_lost(measured: Measured, line: str, p: float) -> list[float]:
+    return measured.differences(arm_name(line, 1.0), arm_name(line, p), accuracy)

@@ -9,18 +9,16 @@ from hearsay.papers.comparisons.p2.contraction import measured_contraction
 from hearsay.papers.comparisons.p2.loss_threshold import loss_threshold
 from hearsay.papers.comparisons.p2.schemes import STRONG, WEAK, digital_against_analog
 from hearsay.papers.comparisons.p2.split import local_steps_at_equal_joules
-from hearsay.papers.comparisons.p2.success import SUCCESSES, accuracy_over_success
+from hearsay.papers.comparisons.p2.success import target_over_success
 from hearsay.papers.paper import Paper
 from hearsay.settings import Settings
 
 QUADRATIC = experiment_file("p2-quadratic")
 SOFTMAX = experiment_file("p2-digits-softmax")
-"""A task whose smoothness L is known."""
 JOULES = experiment_file("p2-digits-joules")
 SEEDS = (1, 2, 3, 4, 5)
 THREE = SEEDS[:3]
-AROUND_P_MIN = tuple(sorted((*SUCCESSES, 0.4), reverse=True))
-"""p_min is 0.39, and a sufficient condition is nearest to failing at its limit."""
+SUCCESSES = (1.0, 0.9, 0.7, 0.5, 0.3, 0.1)
 FEW_SUCCESSES = (1.0, 0.9, 0.7, 0.5, 0.1)
 FEWER_SUCCESSES = (1.0, 0.7, 0.1)
 REGRESSION: Settings = {"model.kind": "mlp", "model.hidden": [], "codec.packet_bytes": 56}
@@ -57,8 +55,10 @@ def _quick() -> tuple[Comparison, ...]:
         complexity(QUADRATIC, successes=(0.8, 0.4), promised_at=0.8, target=0.04, seeds=fresh_seeds(3)),
         accumulation(QUADRATIC, rounds=100, seeds=fresh_seeds(3)),
         measured_contraction(SOFTMAX, successes=FEWER_SUCCESSES, seeds=SEEDS),
-        accuracy_over_success(SOFTMAX, successes=FEWER_SUCCESSES, seeds=THREE),
-        gradients_against_bounds(SOFTMAX, successes=(1.0, 0.5), snrs_db=(0, 20), seeds=THREE),
+        target_over_success(QUADRATIC, successes=FEWER_SUCCESSES, promised_at=0.8, seeds=fresh_seeds(3)),
+        gradients_against_bounds(
+            QUADRATIC, successes=(1.0, 0.5), snrs_db=(0, 20), promised_at=0.8, seeds=fresh_seeds(3)
+        ),
         loss_threshold(digits, {"CNN": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
         analog_over_snr(digits, {**REGRESSION, "rounds": 40}, snrs_db=(10, 20), seeds=THREE),
         digital_against_analog(
@@ -79,8 +79,10 @@ def _full() -> tuple[Comparison, ...]:
         complexity(QUADRATIC, successes=(0.8, 0.4, 0.2), promised_at=0.8, target=0.01, seeds=fresh_seeds(5)),
         accumulation(QUADRATIC, rounds=300, seeds=fresh_seeds(5)),
         measured_contraction(SOFTMAX, successes=SUCCESSES, seeds=tuple(range(1, 9))),
-        accuracy_over_success(SOFTMAX, successes=AROUND_P_MIN, seeds=SEEDS),
-        gradients_against_bounds(SOFTMAX, successes=(1.0, 0.7, 0.5), snrs_db=(0, 10, 20), seeds=SEEDS),
+        target_over_success(QUADRATIC, successes=SUCCESSES, promised_at=0.8, seeds=fresh_seeds(5)),
+        gradients_against_bounds(
+            QUADRATIC, successes=(1.0, 0.7, 0.5), snrs_db=(0, 10, 20), promised_at=0.8, seeds=fresh_seeds(5)
+        ),
         loss_threshold(cnn, {"CNN": {}}, successes=FEW_SUCCESSES, seeds=SEEDS),
         loss_threshold(vit, {"ViT": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
         loss_threshold(

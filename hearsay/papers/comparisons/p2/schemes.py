@@ -152,7 +152,7 @@ def digital_against_analog(
         file=file,
         arms=tuple(arms.values()),
         seeds=tuple(seeds),
-        show=partial(_show, base.name.removeprefix("p2-"), tuple(channels), num_models * len(channels)),
+        show=partial(_show, base.name.removeprefix("p2-"), tuple(channels), num_models, is_tuned=has_pilot),
         pilot=Pilot(PILOT_SEEDS, "accuracy", accuracy) if has_pilot else None,
     )
 
@@ -179,7 +179,10 @@ def _analog(payload: str, step: float) -> Settings:
     return {"radio.analog.payload": payload, **no_refresh, "aggregation.step": step}
 
 
-def _show(task: str, channels: Sequence[Channel], num_cells: int, measured: Measured) -> Shown:
+def _show(
+    task: str, channels: Sequence[Channel], num_models: int, measured: Measured, *, is_tuned: bool
+) -> Shown:
+    num_cells = num_models * len(channels)
     pairs = {str(one): (one.arm_name(ANALOG), one.arm_name(DIGITAL)) for one in channels}
     gains = {channel: measured.differences(*pair, accuracy) for channel, pair in pairs.items()}
     figure, [left, right] = panels(2, height=3.4)
@@ -194,11 +197,16 @@ def _show(task: str, channels: Sequence[Channel], num_cells: int, measured: Meas
     dots(right, [""] * len(pairs), {"": [hearsay.estimate(one) for one in gains.values()]})
     right.axvline(0, color=INK, linewidth=1)
     columns = {"accuracy": accuracy, "consensus distance": consensus_distance, "delivered": packet_success}
+    on_accuracy = (
+        f"The verdicts on accuracy are corrected for {num_cells} cells (Bonferroni)."
+        if is_tuned
+        else "Neither scheme is tuned, which can decide their order, so accuracy gets no verdict."
+    )
     return Shown(
         figure=figure,
         caption="The SNR is that of the digital links. Time and energy in the table are from the ledgers of "
         "the runs; energy includes computing, compression and idling. Intervals in the figure and the "
-        f"table are those of one cell; the verdicts are corrected for {num_cells} cells (Bonferroni).",
+        f"table are those of one cell. {on_accuracy}",
         table=measured.table(
             (*dict.fromkeys(arm for pair in pairs.values() for arm in pair), *REFERENCES),
             {**columns, **RESOURCES},
@@ -224,6 +232,7 @@ def _show(task: str, channels: Sequence[Channel], num_cells: int, measured: Meas
                     num_claims=num_cells,
                 )
                 for channel, one in gains.items()
+                if is_tuned
             ),
         ),
     )
