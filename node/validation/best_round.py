@@ -12,6 +12,7 @@ from node.averager import Averager
 from node.host.checkpoint import State
 from node.learning.training import Trainer
 from protocol.experiment.checks.attacks import attackers
+from protocol.experiment.checks.traits import final_average_advice
 from protocol.host.notes import warn
 from protocol.wire.messages.validation import STALLED, VALIDATION_LOSS
 
@@ -123,7 +124,7 @@ class BestRound:
         elif self._kept_round != self.round:
             warn(
                 f"this device has missed the best round ({self.trained_round}), and ends with another "
-                "model; set aggregation.final_average = true to give it that of the others"
+                f"model{final_average_advice(self._experiment)}"
             )
         elif self.trained_round == 0:
             cause = "check the labels, or lower training.learning_rate"

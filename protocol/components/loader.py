@@ -410,15 +410,13 @@ def _on_coordinator(key: str, name: str) -> Iterator[None]:
         try:
             change_folder(folder)
             yield
-        except HearsayError:
-            raise
         except Exception as error:  # of the user's code, and explained; any other is raised again
             if isinstance(error, ImportError) and error.name == "torch":
                 raise BadInput(
                     f"{key} = {short(name)}: its file imports torch, which the coordinator does not load; "
-                    "move the function to a separate file"
+                    "move the function to a separate file, without torch and classes such as hearsay.Method"
                 ) from error
-            if own := explain_custom_error(error):
+            if not isinstance(error, HearsayError) and (own := explain_custom_error(error)):
                 raise BadInput(own) from error
             raise
         finally:

@@ -93,4 +93,4 @@ def needing_node() -> Iterator[None]:
     except ModuleNotFoundError as error:
         if not (line := explain_missing(error)):
             raise
-        raise NotInstalled(line) from None
+        raise NotInstalled(line, name=error.name) from None

@@ -1,5 +1,6 @@
 """Energy and time budgets are never exceeded: random experiments in any order of arrival."""
 
+from contextlib import nullcontext
 from itertools import product
 
 import numpy as np
@@ -8,9 +9,10 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from protocol.errors import BadInput
+from protocol.experiment.checks.traits import final_average_advice
 from protocol.radio.hardware import fleet
 from protocol.wire.frame import FLAG_VOID, Kind
-from tests.support.rehearsal import experiment_of, rehearse
+from tests.support.rehearsal import experiment_of, rehearse, with_settings
 
 LIVENESS_WALL_S = 30.0
 """The default deadline; only waiting for a missing frame takes that long."""
@@ -231,3 +233,19 @@ def test_real_devices_keep_budgets(whole_run, name):
     [ended] = run.events("ended")
     assert ended["how"] == "finished"
     assert all(ended["rounds"][device] == event["rounds"] < 9 for device, event in left.items())
+
+
+def test_tree_that_a_budget_breaks_advises_no_final_average(capsys):
+    rehearse(with_settings("aggregation.kind=tree", "budget.joules=[9,9,9,0.03]"))
+    warnings = capsys.readouterr().err
+    assert "gossip has replaced the tree" in warnings
+    assert "final_average" not in warnings
+
+
+@pytest.mark.parametrize(
+    "setting", ["aggregation.kind=tree", "budget.joules=1", "budget.seconds=1", "radio.kind=analog"]
+)
+def test_final_average_is_advised_only_where_it_is_accepted(setting):
+    followed = nullcontext() if final_average_advice(with_settings(setting)) else pytest.raises(BadInput)
+    with followed:
+        with_settings(setting, "aggregation.final_average=true")

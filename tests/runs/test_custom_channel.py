@@ -62,6 +62,7 @@ def study(tmp_path):
     """Return an experiment file with a file of the user's own beside it."""
     (tmp_path / "lab.py").write_text(LAB)
     (tmp_path / "with_torch.py").write_text("import torch\ndef graph(): return [(0, 1)]")
+    (tmp_path / "with_method.py").write_text("from hearsay import Method\ndef graph(): return [(0, 1)]")
     (tmp_path / "e.toml").write_text("devices = 4\nrounds = 2")
     return tmp_path / "e.toml"
 
@@ -152,15 +153,16 @@ def test_threshold_above_all_own_gains(study):
         lay_out(load(study, settings))
 
 
-def test_coordinator_loads_no_torch(study):
+@pytest.mark.parametrize("module", ["with_torch", "with_method"])
+def test_coordinator_loads_no_torch(study, module):
     """In a new Python, since `shell` has torch loaded. The second time shows that the file was not kept."""
-    command = json.dumps([["plan", str(study), "--set", "graph.kind=with_torch:graph"], True])
+    command = json.dumps([["plan", str(study), "--set", f"graph.kind={module}:graph"], True])
     done = subprocess.run(
         [sys.executable, "-c", SHELL], input=f"{command}\n" * 2, capture_output=True, text=True
     )
     refusal = (
-        "hearsay: graph.kind = with_torch:graph: its file imports torch, which the coordinator does not "
-        "load; move the function to a separate file\n"
+        f"hearsay: graph.kind = {module}:graph: its file imports torch, which the coordinator does not "
+        "load; move the function to a separate file, without torch and classes such as hearsay.Method\n"
     )
     assert [json.loads(line) for line in done.stdout.splitlines()] == [[2, "", refusal]] * 2
 

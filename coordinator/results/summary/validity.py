@@ -25,6 +25,7 @@ from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.checks.traits import final_average_advice
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, has_stale_clients
 from protocol.experiment.sections.learning import EQUAL_REWARDS
@@ -87,7 +88,7 @@ def _unscored_sites(run: History, experiment: Experiment) -> tuple[str, ...]:
         return ()
     return (
         f"the scores cover the test sets of only {num_scored} of {num_sites} sites, since the others lack "
-        "the last model; set aggregation.final_average = true, or name a common data.test_file",
+        f"the last model; name a common data.test_file{final_average_advice(experiment)}",
     )
 
 

@@ -16,6 +16,7 @@ from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers
 from node.radio.codecs.codec import Codec
 from node.radio.radio import RadioState
+from protocol.experiment.checks.traits import final_average_advice
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
 from protocol.link.budgets.step_rule import starts_epoch
@@ -175,9 +176,9 @@ class Scheduled(Aggregator):
         """Tell neighbours, which may wait in the schedule, that this device sends nothing more."""
         kind = self._aggregation.kind
         if self._may_differ and kind != "auto" and not self._experiment.has_final_average:
+            advice = final_average_advice(self._experiment)
             warn(
-                f"the devices' models may differ, since gossip has replaced the {kind} in some rounds; "
-                "for one model, set aggregation.final_average = true"
+                f"the devices' models may differ, since gossip has replaced the {kind} in some rounds{advice}"
             )
         if self._schedule and self._asked_round < self._schedule.round == num_rounds:
             # Before an interruption, the device got its place and then left. If the run resumes at this

@@ -7,7 +7,7 @@ from node.aggregation.methods.method import Method
 from node.aggregation.methods.sparse_loco import SparseLoCo
 from node.peers.inbox import Inbox, SyncInbox
 from node.peers.neighbours import Peers
-from protocol.experiment.checks.traits import EXACT_AVERAGE, is_possible
+from protocol.experiment.checks.traits import EXACT_AVERAGE, final_average_advice, is_possible
 from protocol.experiment.sections.radio import Radio
 from protocol.host.notes import warn
 from protocol.wire.frame import Kind
@@ -52,8 +52,8 @@ class Resync:
                 self._interval_rounds = min(2 * self._interval_rounds, MAX_INTERVAL_ROUNDS)
         elif differs or any(link.packets_lost or link.missing in ("air", "wall") for link in links.values()):
             self._warn(
-                "devices missed sparse updates, so their models differ unless they are resynchronised; "
-                f"{_remedy(self._collective.experiment.radio)}set aggregation.final_average = true"
+                "devices missed sparse updates, so their models differ unless they are resynchronised"
+                f"{_remedy(self._collective.experiment.radio)}{final_average_advice(self._collective.experiment)}"
             )
         elif is_complete:
             self._common_epoch, self._interval_rounds = peers.epoch.number, 1
@@ -69,8 +69,8 @@ def _remedy(radio: Radio) -> str:
     if radio.kind == "ideal":
         return ""
     if radio.fade.kind != "none" and not radio.coherence_packets:
-        return "retransmissions meet the same fade, so strengthen the links, set radio.coherence_packets, or "
-    return "raise radio.max_attempts of radio.arq, or "
+        return "; retransmissions meet the same fade, so strengthen the links, or set radio.coherence_packets"
+    return "; raise radio.max_attempts of radio.arq"
 
 
 def create_resync(method: Method | None, peers: Peers[Inbox], collective: Collective) -> Resync | None:

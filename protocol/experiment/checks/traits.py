@@ -678,6 +678,12 @@ def is_possible(part: Part, experiment: UncheckedExperiment) -> bool:
     return not any(breaking(experiment, *part.needs))
 
 
+def final_average_advice(experiment: UncheckedExperiment) -> str:
+    """Return the end of a warning that advises a final average; nothing if the experiment rules it out."""
+    advice = "; for one model, set aggregation.final_average = true"
+    return advice if is_possible(EXACT_AVERAGE, experiment) else ""
+
+
 def find_unmet_declarations(experiment: UncheckedExperiment, declared: DeclaredMethod) -> Iterator[str]:
     """Yield a message for each setting of a valid experiment that rules out what its custom method sends."""
     needs_more = declared.reads_each and not declared.variable and experiment.radio.kind == "analog"
