@@ -91,7 +91,7 @@ def _show(shown: Sequence[_Panel], bounds: Mapping[str, float], measured: Measur
     for axes, (bound, claim, x_label, arms) in zip(all_axes, shown, strict=True):
         x = list(arms.values())
         dress(axes, f"gradients and {bound}", x_label, GRADIENT_AXIS, aside="mean and 95 % interval")
-        axes.plot(x, [bounds[arm] for arm in arms], color=RED, marker="_", label=f"bound {bound}")
+        axes.plot(x, [bounds[arm] for arm in arms], color=RED, label=f"bound {bound}")
         draw_curves(axes, [Curve("measured", x, measured.estimates(arms, mean_gradient))])
         axes.set_ylim(bottom=0)
         ticks_at(axes, x)

@@ -39,7 +39,7 @@ EPS, GAP = 0.3, 0.78
 without links end at three times the target, so both descent and mixing are needed to meet it."""
 CONSTANTS = Constants(smoothness=1.5, gradient_variance=0.0, heterogeneity=1.2, initial_gap=0.55 * GAP**2)
 """Upper bounds for the losses of p2-quadratic.toml."""
-GRADIENT_AXIS = "squared gradient norm, mean over devices and rounds"
+GRADIENT_AXIS = "mean squared gradient norm"
 
 
 def complexity(
