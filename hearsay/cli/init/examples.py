@@ -13,10 +13,9 @@ SITES = "sites"
 SCRIPT_FILE = "train.py"
 SCRIPTS = {"script": (), "grpo": (), "flower": ("adapter.py", "client_app.py")}
 """The examples for `hearsay launch`, with the files that their script imports."""
-PAPER = "paper"
 README = "README.md"
-PAPER_FILES = ("ours.py", README)
-"""The files of that example besides its experiment. Only one variant reads the first."""
+STUDIES = {"paper": ("ours.py",), "p1": ("energy.toml",), "p2": ("loss.toml",)}
+"""The examples with a README of commands, and their further files."""
 NOTEBOOK = "notebook"
 NOTEBOOK_FILE = EXAMPLES / "study.ipynb"
 
@@ -26,7 +25,7 @@ def examples() -> dict[str, Path]:
     files = {file.stem: file for folder in (EXPERIMENTS, EXAMPLES) for file in folder.glob("*.toml")}
     files |= {f"lab-{file.stem}": file for file in EXAMPLES.glob("lab/*.toml")}
     files |= {name: EXAMPLES / name / "network.toml" for name in SCRIPTS}
-    files[PAPER] = EXAMPLES / PAPER / "experiment.toml"
+    files |= {name: EXAMPLES / name / "experiment.toml" for name in STUDIES}
     files.pop("repeats", None)  # the former name of retransmissions
     return dict(sorted(files.items()))
 
@@ -43,8 +42,8 @@ def read_example(name: str) -> tuple[str, dict[str, bytes]]:
     file = examples().get((name or DEFAULT).removesuffix(".toml").replace("_", "-"))
     if file is None:
         raise BadInput(f"--example {name}: no such example; {nearest(name, [*examples(), NOTEBOOK])}")
-    if file.parent == EXAMPLES / PAPER:
-        return _read_unchanged(file, PAPER_FILES)
+    if file.parent.name in STUDIES:
+        return _read_unchanged(file, [*STUDIES[file.parent.name], README])
     if file.name == "network.toml":
         return _read_unchanged(file, [SCRIPT_FILE, *SCRIPTS[file.parent.name]])
     experiments = load_stages(file).values() or [load(file)]

@@ -10,7 +10,7 @@ import pytest
 from sklearn.datasets import load_wine
 
 from hearsay.cli.init.comments import commented
-from hearsay.cli.init.examples import PAPER, SCRIPTS, examples
+from hearsay.cli.init.examples import SCRIPTS, STUDIES, examples
 from node.commands.describe import describe
 from node.workloads.encoders.advice import advise
 from protocol.experiment.base.site_files import of_device
@@ -29,7 +29,7 @@ def experiments(file):
     return list(load_stages(file).values()) or [load(file)]
 
 
-@pytest.mark.parametrize("name", sorted(examples().keys() - {*SCRIPTS, PAPER}))
+@pytest.mark.parametrize("name", sorted(examples().keys() - {*SCRIPTS, *STUDIES}))
 def test_example_is_whole(name, tmp_path):
     assert init(tmp_path, "--example", name).exit_code == 0
     file = tmp_path / "experiment.toml"
@@ -57,11 +57,28 @@ def test_example_for_scripts(tmp_path, monkeypatch):
 
 
 def test_example_for_a_paper(tmp_path):
-    assert init(tmp_path, "--example", PAPER).stdout.endswith(f"{tmp_path / 'README.md'} in its folder\n")
+    assert init(tmp_path, "--example", "paper").stdout.endswith(f"{tmp_path / 'README.md'} in its folder\n")
     assert {file.name for file in tmp_path.iterdir()} == {"experiment.toml", "ours.py", "README.md"}
     file = tmp_path / "experiment.toml"
-    assert tomllib.loads(file.read_text()) == tomllib.loads(examples()[PAPER].read_text())
+    assert tomllib.loads(file.read_text()) == tomllib.loads(examples()["paper"].read_text())
     assert load(file, ["variant=Ours"]).aggregation.method == f"{tmp_path / 'ours.py'}:Ours"
+
+
+@pytest.mark.parametrize(("name", "second"), [("p1", "energy.toml"), ("p2", "loss.toml")])
+def test_examples_of_the_papers_have_editable_variants(tmp_path, name, second):
+    assert init(tmp_path, "--example", name).stdout.endswith(f"{tmp_path / 'README.md'} in its folder\n")
+    assert {file.name for file in tmp_path.iterdir()} == {"experiment.toml", second, "README.md"}
+    for file in tmp_path.glob("*.toml"):
+        variants = tomllib.loads(file.read_text())["variants"]
+        assert len(variants) > 1
+        for variant in variants:
+            changed = load(file, [f"variant={variant}", "training.learning_rate=0.03"])
+            assert changed.data.kind == "digits"  # which needs no download
+
+
+def test_example_with_a_large_model_counts_its_operations(tmp_path):
+    init(tmp_path, "--example", "cifar10-vit")
+    assert load(tmp_path / "experiment.toml").device.cycles_per_sample == "auto"
 
 
 def test_default(tmp_path, monkeypatch):
