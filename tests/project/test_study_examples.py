@@ -26,7 +26,6 @@ SHORTER = {
         "0.15,0.4,1": "1",
         '["models", "differences"]': '["models"]',
         "0,0.3,0.5,0.7": "0.7",
-        "rounds = 25": "rounds = 2",
         "devices = 10": "devices = 4",
     },
 }
