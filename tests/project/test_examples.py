@@ -101,6 +101,7 @@ ENOUGH = {
         path.relative_to(EXAMPLES)
         for path in sorted(EXAMPLES.rglob("*.toml"))
         if path.name not in ("channel.toml", "network.toml")  # in test_custom_channel.py and test_own_loop.py
+        and path.parent.name not in ("p1", "p2")  # test_study_examples.py runs all their variants
     ],
     ids=str,
 )
