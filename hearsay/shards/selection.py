@@ -2,6 +2,8 @@
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set, Sized
+from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
@@ -9,7 +11,7 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch.utils.data import DataLoader, Dataset, IterableDataset, Subset
+from torch.utils.data import DataLoader, Dataset, IterableDataset, Subset, TensorDataset
 
 from node.script.shard_record import Position, shard_record
 from protocol.errors import BadInput
@@ -159,7 +161,36 @@ def _take(dataset: Any, rows: Indices | slice) -> object:  # noqa: ANN401
         return dataset.select(indices)
     if isinstance(dataset, list | tuple | range):
         return [dataset[index] for index in indices]
-    return Subset(dataset, indices)
+    return _Shard(dataset, indices)
+
+
+class _Shard(Subset[object]):
+    """Has the attributes of its data set, which a script gets in its place when it runs alone."""
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith("__") or name in ("dataset", "indices"):  # unpickling asks before they exist
+            raise AttributeError(name)
+        value = getattr(self.dataset, name)
+        if name == "tensors" and isinstance(self.dataset, TensorDataset):
+            return tuple(one[self.indices] for one in value)
+        return _take(value, np.array(self.indices, np.int64)) if self._has_rows(name, value) else value
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if name not in ("dataset", "indices", *vars(self)):
+            with suppress(AttributeError):  # a read-only property is replaced on the shard
+                if not self._has_rows(name, getattr(self.dataset, name, value)):
+                    return setattr(self.dataset, name, value)
+        return super().__setattr__(name, value)
+
+    def __copy__(self) -> "_Shard":
+        """Copy the data set too, so that the copy can get another transform."""
+        other = _Shard(self.dataset, self.indices)
+        vars(other).update(vars(self), dataset=copy(self.dataset))
+        return other
+
+    def _has_rows(self, name: str, value: object) -> bool:
+        shape = (len(value),) if isinstance(value, list | tuple) else getattr(value, "shape", None)
+        return name != "classes" and isinstance(shape, tuple) and shape[:1] == (len(self.dataset),)  # type: ignore[arg-type]
 
 
 def _numbered(dataset: Any, given: Any, name: str) -> Indices:  # noqa: ANN401

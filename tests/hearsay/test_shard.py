@@ -1,5 +1,6 @@
 """`hearsay.shard` and `hearsay.device_seed`."""
 
+import copy
 import os
 import pickle
 from contextvars import Context
@@ -9,7 +10,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from torch.utils.data import DataLoader, IterableDataset, TensorDataset
+from torch.utils.data import DataLoader, IterableDataset, Subset, TensorDataset
 
 from coordinator.launch.scripts.launcher import variables_of
 from hearsay import BadInput, device_seed, join, shard
@@ -43,6 +44,53 @@ class Stream(IterableDataset):
 
     def __iter__(self):
         return iter(range(100))
+
+
+class Pictures(torch.utils.data.Dataset):
+    """Has the attributes of a data set of torchvision, and as many classes as samples."""
+
+    def __init__(self):
+        self.data = ROWS
+        self.targets = LABELS.tolist()
+        self.classes = list(map(str, ROWS))
+        self.transform = int
+
+    @property
+    def class_to_idx(self):
+        return {}
+
+    def __len__(self):
+        return len(self.data)
+
+    def __getitem__(self, index):
+        return self.transform(self.data[index]), self.targets[index]
+
+
+def test_a_part_has_the_attributes_of_its_data_set():
+    for part, rows in zip(on_each(lambda: shard(Pictures(), LABELS)), built_in(), strict=True):
+        assert isinstance(part, Subset)
+        assert not hasattr(part, "labels")
+        assert (part.data.tolist(), part.targets) == (rows, LABELS[rows].tolist())
+        assert part.classes == Pictures().classes
+        part.transform = np.negative
+        other = copy.copy(part)
+        other.transform = np.square
+        in_worker = pickle.loads(pickle.dumps(part))  # noqa: S301
+        assert next(iter(DataLoader(in_worker, 100)))[0].tolist() == [-row for row in rows]
+        assert other[1][0] == rows[1] ** 2
+
+
+def test_labels_that_are_set_on_a_part_stay_there():
+    part = on_each(lambda: shard(Pictures(), LABELS))[0]
+    part.targets = [7] * len(part)
+    part.class_to_idx = {"cat": 7}
+    assert (part.targets, part.class_to_idx) == ([7] * len(part), {"cat": 7})
+    assert part.dataset.targets == LABELS.tolist()
+
+
+def test_the_tensors_of_a_part_have_its_rows():
+    parts = on_each(lambda: shard(TensorDataset(torch.tensor(ROWS)), LABELS))
+    assert [part.tensors[0].tolist() for part in parts] == built_in()
 
 
 def test_alone_nothing_changes():
