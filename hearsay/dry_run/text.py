@@ -80,6 +80,8 @@ def _statistics(preview: Preview) -> Iterator[str]:
             yield f"names of inputs and outputs: {listed(names, len(names))}"
         if summary.pixels or summary.integers:
             yield f"statistics of the samples: {summary.pixels or summary.integers}"
+        if summary.form.is_normalised:
+            yield "the fact that the test images are normalised"
         for column in summary.columns:
             yield f"column {column.name}: {_values(column)}"
         if not _keeps_texts(preview):

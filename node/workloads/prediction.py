@@ -82,8 +82,11 @@ def predict(
     else:
         raw = read_rows(rows, data, schema, own)
     whose = "the mean" if isinstance(device, Mapping) else f"device {device}"
+    lacks_transform = schema.form.is_normalised
 
     def outputs_of(x: Inputs) -> torch.Tensor:
+        nonlocal lacks_transform
+        lacks_transform = lacks_transform and isinstance(x, torch.Tensor) and x.equal(x.clamp(0, 1))
         far.add(x)
         outputs = forward(model, for_model(x, experiment.model, schema))
         if outputs.isnan().any():
@@ -105,6 +108,11 @@ def predict(
             warnings += (
                 f"only the first {len(names)} of the model's {number} outputs are classes, and used",
             )
+    if lacks_transform:
+        warnings += (
+            "rows: all pixels lie in [0, 1], unlike those of the run's test images, so predictions may be "
+            "wrong; first apply the transform of the test set, such as its Normalize",
+        )
     return Prediction(
         labels, probabilities, tuple(map(str, names)), raw.files, warnings + far.warnings(), note
     )

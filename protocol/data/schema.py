@@ -46,6 +46,8 @@ class SampleForm(Record):
     """Whether samples differ in length."""
     is_collated: bool = False
     """Whether a function of the user makes the batches."""
+    is_normalised: bool = False
+    """Whether the user's test images leave [0, 1], as after a transform; False before release 0.10."""
     is_problem: bool = False
     """Whether a sample holds the texts of a problem, which the task turns into tokens."""
 
@@ -227,7 +229,8 @@ def common_form(forms: Mapping[str, SampleForm]) -> SampleForm:
                 f"data: samples of {first_name} are {first.dtype} of shape {first.shape}, those of {name} "
                 f"{form.dtype} of shape {form.shape}; give both the same features"
             )
-    return first.model_copy(update={"varies": varies})
+    is_normalised = any(form.is_normalised for form in forms.values())
+    return first.model_copy(update={"varies": varies, "is_normalised": is_normalised})
 
 
 def _agree_on_labels(

@@ -6,7 +6,7 @@ import numpy as np
 import torch
 
 from node.workloads.data.labels import as_labels, count_labels, merged_labels
-from node.workloads.data.reader import Array, Reader, Scan, fingerprint, form_of
+from node.workloads.data.reader import Array, Reader, Scan, fingerprint, form_of, is_normalised
 from node.workloads.tables.collapse import merged_by_float32
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.spelling import listed
@@ -79,7 +79,9 @@ class ArrayReader(Reader):
             parts.append(fingerprint(x))
         of_samples = () if self._checked_as else merged_samples(self._x, self._where)
         warnings = (*of_samples, *merged_labels(self._y, wanted, self._where))
-        return Scan(form_of(self.read(rows[:1], 0)[0]), counts, fingerprint(parts), warnings=warnings)
+        some = self.read(rows[:: max(1, len(rows) // 8)], 0)[0]
+        form = form_of(some).model_copy(update={"is_normalised": is_normalised(some)})
+        return Scan(form, counts, fingerprint(parts), warnings=warnings)
 
 
 def merged_samples(x: Array, where: str) -> tuple[str, ...]:

@@ -493,13 +493,14 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     replaced = [f"data.holdout = {data.holdout:g}: training rows replace the test set"] * bool(data.holdout)
     where = "data" if site is None else f"data of device {site}"
     has_common_test = data.test_file and found.test is not None and not is_per_device(data.test_file)
+    form = common_form({"the training set": scans[0].form, "the test set": scans[-1].form})
     summary = DataSummary(
         is_local=site is not None,
         fingerprint=fingerprint([scan.fingerprint for scan in scans], rows.groups, found.is_test),
         common_test=scans[-1].fingerprint if has_common_test else "",
         num_train=len(rows.train),
         num_test=len(rows.test),
-        form=common_form({"the training set": scans[0].form, "the test set": scans[-1].form}),
+        form=form.model_copy(update={"is_normalised": data.is_users and scans[-1].form.is_normalised}),
         columns=columns,
         pixels=pixels,
         integers=integers,

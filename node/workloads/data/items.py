@@ -22,7 +22,7 @@ from node.workloads.data.collate import (
     stack_labels,
 )
 from node.workloads.data.labels import as_labels, count_labels, merged_labels
-from node.workloads.data.reader import Array, Reader, Scan, as_numpy, fingerprint, form_of
+from node.workloads.data.reader import Array, Reader, Scan, as_numpy, fingerprint, form_of, is_normalised
 from node.workloads.tables.collapse import spread
 from protocol.components.loader import locate_error
 from protocol.data.labels import LabelCounts, LabelKind, add_counts
@@ -163,8 +163,10 @@ class ItemReader(Reader):
 
     def _form(self, rows: Indices) -> SampleForm:
         spread = rows[:: max(1, len(rows) // 8)]
-        forms = [form_of(self.read(row[np.newaxis], 0)[0]) for row in spread]
-        return forms[0].model_copy(update={"varies": len(set(forms)) > 1, "is_collated": bool(self._collate)})
+        samples = [self.read(row[np.newaxis], 0)[0] for row in spread]
+        found = {"varies": len(set(map(form_of, samples))) > 1, "is_collated": bool(self._collate)}
+        found["is_normalised"] = any(map(is_normalised, samples))
+        return form_of(samples[0]).model_copy(update=found)
 
     def _batches(self, rows: Indices) -> Iterator[tuple[Inputs, Array]]:
         for start in range(0, len(rows), SCAN_BATCH):

@@ -122,6 +122,11 @@ def form_of(x: Inputs) -> SampleForm:
     return SampleForm(shape=x.shape[1:], dtype="float32" if x.is_floating_point() else "int64")
 
 
+def is_normalised(x: Inputs) -> bool:
+    """Return whether a batch has images that leave [0, 1] by more than bicubic resizing overshoots."""
+    return isinstance(x, torch.Tensor) and x.ndim == 4 and bool(((x < -0.25) | (x > 1.25)).any())
+
+
 def fingerprint(*values: object) -> str:
     """Return a hash of arrays, tensors, texts and numbers, also nested; of other objects, of their type."""
     digest = sha256()

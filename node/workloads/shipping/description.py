@@ -35,6 +35,8 @@ def save_description(data: Data, schema: Schema, offsets: tuple[float, ...], fol
     }
     if schema.pixels:
         content["pixels"] = schema.pixels.model_dump(mode="json")
+    if schema.form.is_normalised:
+        content["needs_transform"] = True
     if data.kind in IMAGE_SETS:
         content["normalisation"] = {"mean": IMAGE_SETS[data.kind].mean, "std": IMAGE_SETS[data.kind].std}
     (folder / DESCRIPTION).write_text(json.dumps(content, indent=2), encoding="utf-8")

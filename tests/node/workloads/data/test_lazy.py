@@ -1,5 +1,6 @@
 """Data sets that are read on demand: augmentation, collation, and the bits of runs."""
 
+import json
 import random
 
 import numpy as np
@@ -10,8 +11,11 @@ from torch.utils.data import ConcatDataset, Subset
 from hearsay import BadInput, Dataset
 from node.host.checkpoint import read_checkpoint, write_checkpoint
 from node.learning.training import Trainer
-from node.workloads.data.raw_rows import read_rows
+from node.workloads import prediction
+from node.workloads.data.raw_rows import EVALUATION_BATCH, read_rows
 from node.workloads.models.build import build
+from node.workloads.shipping.description import save_description
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Model, Training
 from tests.support.data import load, opened, share
 
@@ -152,3 +156,37 @@ def test_padding_gets_no_prediction(own):
     data = own(Dataset(ROWS, test_x=ROWS))
     batches = read_rows(ROWS, data, opened(data, label_kind="classes")[1]).batches
     assert [row for x in batches for row in x["input_ids"].tolist()] == [[5], [6, 7]]
+
+
+@pytest.mark.parametrize("is_lazy", [True, False])
+@pytest.mark.parametrize(
+    ("train", "test", "is_normalised"),
+    [(-2.0, -2.0, True), (0.5, 255.0, True), (-2.0, 0.5, False), (1.1, 1.1, False)],
+    ids=["normalised", "unscaled", "augmented", "bicubic"],
+)
+def test_raw_pixels_get_one_warning_after_a_transform(
+    own, monkeypatch, tmp_path, is_lazy, train, test, is_normalised
+):
+    def images(pixel):
+        x = np.full((8, 1, 2, 2), pixel, np.float32)
+        return (Items(8, x.__getitem__), None) if is_lazy else (x, np.arange(8) % 2)
+
+    test_x, test_y = images(test)
+    data = own(Dataset(*images(train), test_x=test_x, test_y=test_y))
+    schema = opened(data, label_kind="classes")[1]
+    model = torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(4, 2))
+    monkeypatch.setattr(prediction, "load_of_run", lambda *_: model)
+    monkeypatch.setattr(prediction, "schema_of_run", lambda *_: schema)
+    experiment = Experiment().model_copy(update={"data": data})
+
+    def num_warnings(rows):
+        found = prediction.predict(experiment, tmp_path, rows, common=True)
+        return sum("apply the transform" in one for one in found.warnings)
+
+    raw = np.full((2 * EVALUATION_BATCH + 1, 1, 2, 2), 200, np.uint8)
+    assert num_warnings(raw) == is_normalised
+    prepared = raw / 255
+    prepared[EVALUATION_BATCH] = -0.01
+    assert num_warnings(prepared) == 0
+    save_description(data, schema, (), tmp_path)
+    assert json.loads((tmp_path / "columns.json").read_text()).get("needs_transform", False) == is_normalised
