@@ -173,7 +173,9 @@ class _Shard(Subset[object]):
         value = getattr(self.dataset, name)
         if name == "tensors" and isinstance(self.dataset, TensorDataset):
             return tuple(one[self.indices] for one in value)
-        return _take(value, np.array(self.indices, np.int64)) if self._has_rows(name, value) else value
+        if self._has_rows(name, value):  # kept, since a loop may index it for each sample
+            value = vars(self)[name] = _take(value, np.array(self.indices, np.int64))
+        return value
 
     def __setattr__(self, name: str, value: object) -> None:
         if name not in ("dataset", "indices", *vars(self)):
