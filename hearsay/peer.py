@@ -202,7 +202,8 @@ class Peer:
 
         After each epoch, it calls `average`, and stores the model, the optimisers of `join`, the global
         random generators, the peer and the objects. A resumed run continues with the bits of an uninterrupted
-        one. If the script runs alone, or with `runtime.checkpoint_every = 0`, it only counts.
+        one. If the script runs alone, with `runtime.checkpoint_every = 0`, or in a second loop, it only
+        counts.
 
         Args:
             num_epochs: The number of epochs of the whole run.

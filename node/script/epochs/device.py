@@ -18,15 +18,15 @@ class Reached(NamedTuple):
 
 
 def begin(rounds: ScriptRounds) -> tuple[str, int, int] | None:
-    """Return the device's folder, its number and its own epoch; None if the run cannot be continued."""
+    """Return the device's folder, its number and its own epoch; None if the loop only counts."""
     epochs = rounds.stored.epochs
     if epochs.files is None:
         return None
-    if epochs.is_used or rounds.stored.watch.has_stepped:
-        raise BadInput(
-            "peer.epochs: cannot restore a second loop, or steps before its own; take all steps in one loop, "
-            "and choose their kind by the epoch"
-        )
+    if epochs.is_used:
+        warn("peer.epochs: a second loop is not stored; a resume repeats it, and the last epoch of the first")
+        return None
+    if rounds.stored.watch.has_stepped:
+        raise BadInput("peer.epochs: cannot restore steps before its loop; take them in its first epoch")
     epochs.is_used = True
     rounds.begin_epochs()
     return str(epochs.files.folder.absolute()), epochs.files.device, epochs.newest

@@ -38,7 +38,7 @@ class EpochLoop:
         objects: Sequence[object],
         num_epochs: int,
     ) -> "EpochLoop | None":
-        """Return the loop, restored to its first epoch; None if the run stores nothing. Raises BadInput."""
+        """Return the loop, restored to its first epoch; None if it only counts. Raises BadInput."""
         found = rounds.on_first_rank("peer.epochs()", lambda first, _: on_device.begin(first))
         if found is None:
             return None

@@ -25,6 +25,7 @@ class ProcessState:
         self.processor = next(self._module.parameters()).device
         self._optimisers = [one for one in with_wrappers(arguments.optimiser) if is_stateful(one)]
         self.objects = Objects([*self._optimisers, *objects], self._module)
+        self._grouped = [one for one in self.objects.all if isinstance(one, torch.optim.Optimizer)]
         schedulers = [one for one in self.objects.all if isinstance(one, LRScheduler)]
         self._first_steps = {
             one: _steps_of(one) for one in schedulers if not isinstance(one, ReduceLROnPlateau)
@@ -51,8 +52,13 @@ class ProcessState:
         generators = generator_states() | {"torch": torch.get_rng_state()}
         if self.processor.type != "cpu":
             generators["accelerator"] = torch.get_device_module(self.processor).get_rng_state(self.processor)
+        numbers = {one: number for number, one in enumerate(self._module.parameters())}
         return {
             **self.objects.read(),
+            "groups": [
+                [[numbers.get(one) for one in group["params"]] for group in optimiser.param_groups]
+                for optimiser in self._grouped
+            ],
             "num_epochs": self._num_epochs,
             "training": [layer.training for layer in self._module.modules()],
             "requires_grad": [one.requires_grad for one in self._module.parameters()],
@@ -62,12 +68,22 @@ class ProcessState:
 
     def restore(self, state: State) -> None:
         """Continue from such a state, apart from the global generators; raises BadInput."""
+        self._add_missing_groups(state.get("groups", ()))  # release 0.9 did not store them
         self.objects.restore(state)
         for layer, is_training in zip(self._module.modules(), state["training"], strict=False):
             layer.training = is_training
         for parameter, is_trained in zip(self._module.parameters(), state["requires_grad"], strict=False):
             parameter.requires_grad_(is_trained)
         self._num_epochs = state["num_epochs"]
+
+    def _add_missing_groups(self, stored: Sequence[list[list[int]]]) -> None:
+        """Add the groups of the model's parameters that an epoch has added; the state has their options."""
+        parameters = dict(enumerate(self._module.parameters()))
+        for optimiser, groups in zip(self._grouped, stored, strict=False):
+            for numbers in groups[len(optimiser.param_groups) :]:
+                if parameters.keys() >= set(numbers):
+                    # add_param_group would refuse these if the other groups have named parameters.
+                    optimiser.param_groups.append({"params": [parameters[number] for number in numbers]})
 
     def restore_generators(self, state: State) -> None:
         """Set the global random generators, after all else that may draw from them."""

@@ -180,10 +180,37 @@ def test_each_epoch_ends_a_round_unless_nothing_is_stored():
             peer.epochs(range(3))
 
 
-@pytest.mark.parametrize("options", [{"before": 1}, {"num_loops": 2}], ids=str)
-def test_steps_outside_the_loop_are_refused(options):
-    with pytest.raises(BadInput, match="take all steps in one loop"):
-        loop(**options)
+def test_steps_before_the_loop_are_refused():
+    with pytest.raises(BadInput, match="take them in its first epoch"):
+        loop(before=1)
+
+
+def test_a_second_loop_only_counts():
+    rehearsal, num_rounds = loop(num_loops=2, training={"local_steps": 3})
+    assert num_rounds == 3 + 1
+    assert "a second loop is not stored" in str(all_warnings(rehearsal))
+
+
+@pytest.mark.parametrize("method", ["parameters", "named_parameters"])
+@pytest.mark.parametrize("is_joined", [True, False])
+def test_an_added_parameter_group_is_restored(method, is_joined, tmp_path):
+    def begin():
+        model = nn.Sequential(nn.Linear(2, 2), nn.Linear(2, 2))
+        optimiser = torch.optim.AdamW(getattr(model[1], method)())
+        arguments = JoinArguments(model, optimiser if is_joined else None, Score(), (), None)
+        return SimpleNamespace(model=model, optimiser=optimiser, state=ProcessState(arguments, [optimiser]))
+
+    first, second = begin(), begin()
+    first.optimiser.add_param_group({"params": getattr(first.model[0], method)(), "lr": 0.5})
+    first.model(torch.ones(2)).sum().backward()
+    first.optimiser.step()
+    second.model.load_state_dict(first.model.state_dict())
+    second.state.restore(through_a_file(first.state, tmp_path))
+    for it in (first, second):
+        it.optimiser.zero_grad()
+        it.model(torch.ones(2)).sum().backward()
+        it.optimiser.step()
+    torch.testing.assert_close(second.model.state_dict(), first.model.state_dict(), rtol=0, atol=0)
 
 
 @pytest.mark.parametrize("is_in_place", [True, False])
