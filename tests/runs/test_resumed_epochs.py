@@ -174,6 +174,7 @@ def test_a_wrong_resume_is_refused_and_loses_nothing(scripts, uninterrupted):
         assert "train.py: changed since" in scripts.output
     (folder / "train.py").write_text(SCRIPT)
     assert_same_outcome(outcome(scripts.run("wrong")), uninterrupted)
+    assert "restored: the model, AdamW, CosineAnnealingLR, GradScaler, Generator, dict and" in scripts.output
 
 
 @RELEASE

@@ -32,8 +32,8 @@ def begin(rounds: ScriptRounds) -> tuple[str, int, int] | None:
     return str(epochs.files.folder.absolute()), epochs.files.device, epochs.newest
 
 
-def find_epoch(rounds: ScriptRounds, num_epochs: int) -> Reached:
-    """Return the epoch with which the loop begins; raises Leave."""
+def find_epoch(rounds: ScriptRounds, num_epochs: int, restored: list[str]) -> Reached:
+    """Return the epoch with which the loop begins; restored: the types of its objects. Raises Leave."""
     epochs = rounds.stored.epochs
     if epochs.numbers or rounds.has_returned:
         rounds.stored.watch.note_checkpoint()
@@ -49,7 +49,11 @@ def find_epoch(rounds: ScriptRounds, num_epochs: int) -> Reached:
         return meet(rounds, epochs.newest)
     if epochs.is_common:
         rounds.load_epoch()
-        say(f"the script continues after epoch {epochs.newest}, at round {rounds.round}")
+        say(
+            f"the script continues after epoch {epochs.newest}, at round {rounds.round}; restored: "
+            f"{', '.join(['the model', *restored])} and the global random generators; all other variables "
+            "start anew"
+        )
     return Reached(epochs.newest, is_stored=False)
 
 

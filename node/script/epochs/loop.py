@@ -62,7 +62,7 @@ class EpochLoop:
         if saved:
             self._state.restore(saved)
         self.epoch, is_stored = self._on_first_rank(
-            lambda first, _: on_device.find_epoch(first, self._num_epochs)
+            lambda first, _: on_device.find_epoch(first, self._num_epochs, saved["types"] if saved else [])
         )
         if self.epoch < self._num_epochs:
             self._state.warn_of_missed_epochs(self.epoch)
