@@ -233,10 +233,14 @@ class Peer:
         for epoch in range(loop.epoch if loop else 0, num_epochs):
             if loop:
                 loop.begin_epoch()
+            if self._rounds:
+                self._rounds.open_epoch = (epoch, int(num_epochs))
             yield epoch
             if loop and not (self._is_alone or self._is_closed):
                 with self._leaving_on_error():
                     loop.end_epoch()
+        if self._rounds:
+            self._rounds.open_epoch = None
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint, as tensors and plain values.

@@ -55,7 +55,7 @@ from protocol.host.status import StatusKeeper, own_status
 from protocol.link.channel import frame_layout
 from protocol.stored.site_models import Finished
 from protocol.wire.messages.from_coordinator import Start, Welcome
-from protocol.wire.messages.from_device import Done, Ready, Routes, StoredRounds
+from protocol.wire.messages.from_device import Done, EpochCount, Ready, Routes, StoredRounds
 from protocol.wire.messages.validation import SiteVerdict
 from protocol.wire.training_metrics import recorded_name
 
@@ -129,6 +129,7 @@ class Participant:
         *,
         has_finished: bool,
         why_early: str = "",
+        epochs: EpochCount | None = None,
         best_round: int | None = None,
         site_verdict: SiteVerdict | None = None,
         final_rounds: int = 0,
@@ -179,6 +180,7 @@ class Participant:
             verdict=site_verdict,
             final_rounds=final_rounds,
             was_stopped=not has_finished,
+            epochs=epochs,
             warnings=take_warnings(),
             large_payload_bytes=transport.large_payload_bytes if has_choice else None,
         )

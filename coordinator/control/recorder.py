@@ -199,10 +199,10 @@ class Recorder:
         self.note(Left(device=member.device, rounds=member.rounds, reason=member.left))
         self._forget(member.device)
 
-    def finished(self, member: Member) -> None:
+    def finished(self, member: Member, done: Done) -> None:
         """Record that the loop of a script has ended."""
         if member.device not in self._folder.history.finished:
-            self.note(Finished(device=member.device, rounds=member.rounds))
+            self.note(Finished(device=member.device, rounds=member.rounds, epochs=done.epochs))
             self._forget(member.device)
 
     def died(self, member: Member, loss: Loss, *, ran_elsewhere: bool) -> None:

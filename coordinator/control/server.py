@@ -410,9 +410,8 @@ class Server:
         if isinstance(message, Done) and member is not None:
             self._done_s = self._clock()
             self._recorder.closed(member, message)
-        has_finished = isinstance(message, Done) and not self._roster.stopped
-        if has_finished and member is not None and member.done and self._roster.experiment.has_script:
-            self._recorder.finished(member)
+            if member.done and not self._roster.stopped and self._roster.experiment.has_script:
+                self._recorder.finished(member, message)
         if isinstance(message, Rejoin):
             self._receive_unsent()
 

@@ -50,7 +50,7 @@ from protocol.experiment.sharding import Sharding
 from protocol.host.notes import say
 from protocol.stored.rank import RANK, Rank
 from protocol.wire.messages.from_coordinator import Start
-from protocol.wire.messages.from_device import Failed
+from protocol.wire.messages.from_device import EpochCount, Failed
 
 
 @contextmanager
@@ -192,10 +192,17 @@ def _run_script(
         if isinstance(ending, KeyboardInterrupt):
             terminated.set()  # the user does not want to wait for the others
         judge = partial(judge_script, place.folder if place.is_site else None)
-        done = participant.finish(rounds.rounds_done, has_finished=not is_stopped, judge=judge)
+        epochs = None
+        if (
+            isinstance(ending, SystemExit)
+            and stored.epochs.is_used
+            and (left := (ranks or rounds).open_epoch)
+        ):
+            epochs = EpochCount(done=left[0], total=left[1])
+        done = participant.finish(rounds.rounds_done, has_finished=not is_stopped, epochs=epochs, judge=judge)
     if not is_stopped:
         require_exchange(done, place.folder)
-        if not done.lacks_model:
+        if not (done.lacks_model or epochs):
             stored.remove(is_site=place.is_site)
     if ending is not None:
         raise ending

@@ -160,6 +160,23 @@ def test_two_stops_change_nothing_with_other_loops_and_methods(scripts, settings
     assert_same_outcome(outcome(scripts.run(name, *settings, **variables)), expected)
 
 
+def test_a_script_that_exits_in_its_loop_is_continued(scripts, uninterrupted):
+    for epoch in (0, 3):
+        mark = scripts._prepared("exits") / f"exit-{epoch}"
+        mark.touch()
+        summary = outcome(scripts.run("exits"))["summary"]
+        mark.unlink()
+        assert (summary["how"], summary["epochs"]) == ("finished", {"done": epoch, "total": EPOCHS})
+        assert f"{epoch} of {EPOCHS}" in scripts.output
+    assert_same_outcome(outcome(scripts.run("exits")), uninterrupted)
+
+
+def test_a_break_finishes_the_run(scripts):
+    found = outcome(scripts.run("breaks", BREAK="0 2"))
+    assert found["summary"]["epochs"] is None
+    assert "checkpoints" not in found["files"]
+
+
 def test_a_wrong_resume_is_refused_and_loses_nothing(scripts, uninterrupted):
     folder = scripts.stop("wrong", "0 20", signal.SIGTERM)
     for old, new, line in [
@@ -216,10 +233,11 @@ def test_the_loss_of_a_device_stays_within_the_spread_over_seeds(scripts, record
     [
         ((2, 1), "1 20", ""),
         pytest.param((1, 1), "1 end", "", marks=RELEASE),
+        pytest.param((2, 1), "0 exit", "", marks=RELEASE),
         pytest.param((2, 2), "0 9", 'method = "diloco"\nmodel.local = ["4.*"]', marks=RELEASE),
         pytest.param((1, 1, 1), "2 20", SECURE, marks=RELEASE),
     ],
-    ids=["DDP", "one has finished", "DDP with local layers", "secure"],
+    ids=["DDP", "one has finished", "exit", "DDP with local layers", "secure"],
 )
 def test_sites_without_a_coordinator(commands, tmp_path, num_ranks, place, settings):
     def start():
@@ -245,15 +263,23 @@ def test_sites_without_a_coordinator(commands, tmp_path, num_ranks, place, setti
         expected = finished()
         invite()
         held = peers.sites[int(place[0])]
-        (held.folder / "hold").write_text(place)
-        start()
-        wait_until((held.folder / "held").exists, held.process)
-        held.kill()
-        for site in {*peers.sites} - {held}:
-            if "end" in place:
-                finish(site)
-            else:
-                site.kill()
+        if "exit" in place:
+            for site in peers.sites:
+                (site.folder / "exit-2").touch()
+            start()
+            finish(*peers.sites)
+            for site in peers.sites:
+                (site.folder / "exit-2").unlink()
+        else:
+            (held.folder / "hold").write_text(place)
+            start()
+            wait_until((held.folder / "held").exists, held.process)
+            held.kill()
+            for site in {*peers.sites} - {held}:
+                if "end" in place:
+                    finish(site)
+                else:
+                    site.kill()
         for file in tmp_path.glob("machines/*/result-*"):
             file.unlink()
         start()

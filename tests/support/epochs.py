@@ -68,6 +68,8 @@ with hearsay.join(joined, optimiser, score="error", higher_is_better=False, **si
             peer.step()
         for step, (inputs, labels) in enumerate(loader):
             hold(epoch * {STEPS} + step)
+            if step == 4 and pathlib.Path(f"exit-{{epoch - peer.device}}").exists():
+                sys.exit(0)
             shift = 0.01 * (noise.random() + np.random.rand() + random.random())
             loss = (joined(inputs + shift) - labels).square().mean()
             optimiser.zero_grad()
@@ -96,7 +98,9 @@ pathlib.Path(f"result-{{peer.device}}-{{peer.rank}}.json").write_text(json.dumps
 
 It then creates `held`.
 
-With CRASH, it dies there instead, and the other devices stay in that epoch until it is back.
+With a file `exit-N`, device 0 exits in epoch N, and device 1 in the next.
+
+With CRASH, it dies at that place instead, and the other devices stay in that epoch until it is back.
 """
 _REPORTED = ("round", "loss", "local_steps", "metrics", "cost", "scored_after")
 _SUMMARY = ("how", "valid", "warnings", "rounds_of_scripts", "score_mean", "metrics_mean", "air_s", "joules")
@@ -117,7 +121,9 @@ def outcome(folder, name="run"):
     summary = json.loads((run / "summary.json").read_text())
     reports = sorted(events(run, "report"), key=lambda one: (one["device"], one["round"]))
     return {
-        "summary": {name: summary[name] for name in (*_SUMMARY, "devices_lost", "consensus_distance")},
+        "summary": {
+            name: summary[name] for name in (*_SUMMARY, "epochs", "devices_lost", "consensus_distance")
+        },
         "reports": [{name: one.get(name) for name in _REPORTED} for one in reports],
         "distances": sorted((one["round"], one["distance"]) for one in events(run, "consensus")),
         "models": {file.name: load_file(file) for file in run.glob("device-*.safetensors")},

@@ -34,7 +34,7 @@ def add_late_reports(path: Path) -> None:
                 case Report():
                     rounds.add(message, line, sample)
                 case Done(was_stopped=False) if folder.experiment.has_script and device not in finished:
-                    folder.record(Finished(device=device, rounds=message.rounds))
+                    folder.record(Finished(device=device, rounds=message.rounds, epochs=message.epochs))
                     rounds.lose(device)
                     finished.add(device)
                 case Done() if message.why_early and device not in finished:

@@ -17,6 +17,7 @@ from coordinator.results.log.events import (
     Died,
     Ended,
     Event,
+    Finished,
     Joined,
     Left,
     MeanEvaluated,
@@ -35,7 +36,7 @@ from coordinator.results.log.value_totals import ValueTotals
 from protocol.errors import RunError
 from protocol.radio.analog_values import ERRORS
 from protocol.wire.class_counts import ROC_AUC, ClassReport
-from protocol.wire.messages.from_device import Report, Score
+from protocol.wire.messages.from_device import EpochCount, Report, Score
 
 T = TypeVar("T")
 
@@ -58,6 +59,8 @@ class History(Attendance):
         """Of each device that has returned: the death before its longest absence, and the round of return."""
         self.data_warnings: list[str] = []
         """Warnings about data that came after the start."""
+        self.epochs: EpochCount | None = None
+        """The fewest epochs after which a script has exited in its loop."""
         self.validated: dict[int, Validated] = {}
         self.device_warnings = DeviceWarnings()
         self.scored_after: dict[int, dict[str, int]] = {}
@@ -157,6 +160,8 @@ class History(Attendance):
                 self.arrivals[event.device] = self.num_rounds
                 self._add_absence(event.device)
                 self.incarnations[event.device], self.pids[event.device] = event.incarnation, event.pid
+            case Finished(epochs=EpochCount() as epochs):
+                self.epochs = min(epochs, self.epochs or epochs, key=lambda one: one.done)
             case Validated():
                 self.validated[event.device] = event
             case Warned():

@@ -14,7 +14,7 @@ from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals
 from protocol.host.loss import Cause
 from protocol.wire.messages.base import Message
-from protocol.wire.messages.from_device import Done, Report, Score, Way
+from protocol.wire.messages.from_device import Done, EpochCount, Report, Score, Way
 from protocol.wire.messages.validation import SiteVerdict
 from protocol.wire.sources import Source
 
@@ -277,6 +277,8 @@ class Finished(Message):
     device: NonNegativeInt
     rounds: int
     """Rounds that it completed."""
+    epochs: EpochCount | None = None
+    """Only if the script has exited before the end of `peer.epochs`; a resume then continues it."""
 
 
 class Validated(Message):

@@ -221,7 +221,7 @@ class Replay:
             )
             self._folder.record(died)
         elif isinstance(end, Done) and self._experiment.has_script and not process.was_stopped:
-            self._folder.record(Finished(device=device, rounds=end.rounds))
+            self._folder.record(Finished(device=device, rounds=end.rounds, epochs=end.epochs))
         elif isinstance(end, Done) and end.why_early:
             self._folder.record(Left(device=device, rounds=end.rounds, reason=end.why_early))
 

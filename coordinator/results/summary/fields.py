@@ -10,7 +10,7 @@ from coordinator.results.summary.policy import PolicySummary
 from coordinator.results.summary.reach import Reach
 from coordinator.results.summary.waiting import Waiting
 from protocol.wire.link_counts import LinkCounts
-from protocol.wire.messages.from_device import Score, Way
+from protocol.wire.messages.from_device import EpochCount, Score, Way
 from protocol.wire.messages.validation import Candidate, SiteVerdict
 
 
@@ -102,6 +102,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Rounds that every surviving device completed, without devices that left early."""
     rounds_of_scripts: tuple[int, ...] = ()
     """With `training.loop = "script"`: rounds of each device, whose loops may differ in length."""
+    epochs: EpochCount | None = None
+    """If a script has exited in its loop over `peer.epochs`, which a resume continues."""
     num_parameters: int
     """Number of parameters of the model."""
     score: Score = Score()

@@ -122,6 +122,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         faults_met=tuple(sum(k in one.faults for one in run.devices) for k in range(len(experiment.fault))),
         rounds=rounds,
         rounds_of_scripts=run.ended.rounds if run.started.has_script else (),
+        epochs=run.epochs,
         num_parameters=run.started.num_parameters,
         score=score,
         score_mean=mean,

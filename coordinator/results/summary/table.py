@@ -256,6 +256,8 @@ def _status_rows(runs: Sequence[SummaryFields]) -> Rows:
             + (f", diverged {list(s.devices_diverged)}" if s.devices_diverged else "")
         ),
     }
+    if any(s.epochs for s in runs):
+        rows["epochs"] = lambda s: f"{s.epochs.done} of {s.epochs.total} (resumable)" if s.epochs else "all"
     if any(s.clients for s in runs):
         rows["clients"] = lambda s: f"{s.clients:,}" if s.clients else "-"
     if any(s.warnings for s in runs):

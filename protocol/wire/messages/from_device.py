@@ -105,6 +105,13 @@ class StoredEpoch(Message):
     """The first round that the script then reports again."""
 
 
+class EpochCount(Message):
+    """How far a loop over `peer.epochs` had come when its script exited."""
+
+    done: NonNegativeInt
+    total: NonNegativeInt
+
+
 class StoredRounds(Message):
     """The model that an earlier process of a script has stored in the same run."""
 
@@ -407,6 +414,8 @@ class Done(Message):
     """The number of rounds in which the model has also trained on held-out rows, after it was scored."""
     was_stopped: bool = False
     """Whether it was stopped, which the rounds of a script do not show."""
+    epochs: EpochCount | None = None
+    """Of a script that has exited before the end of its loop, and can be continued."""
     warnings: Warnings = ()
     lacks_model: bool = False
     """Whether the parameters could not be written to the device's site folder."""
