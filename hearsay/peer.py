@@ -70,6 +70,7 @@ class Peer:
         """Number of processes of this device."""
         self._rounds: ScriptRounds | RankRounds | None = None
         self._arguments: JoinArguments | None = None
+        self._stored_epoch: tuple[int, int] | None = None
         self._can_average_exactly = False
         self._may_rest = False
         self._is_timed = False
@@ -233,8 +234,9 @@ class Peer:
         for epoch in range(loop.epoch if loop else 0, num_epochs):
             if loop:
                 loop.begin_epoch()
-            if self._rounds:
-                self._rounds.open_epoch = (epoch, int(num_epochs))
+                self._stored_epoch = (epoch, int(num_epochs))
+            if self._rounds:  # after an exit in a second loop, a resume repeats the last epoch of the first
+                self._rounds.open_epoch = self._stored_epoch
             yield epoch
             if loop and not (self._is_alone or self._is_closed):
                 with self._leaving_on_error():

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch.utils.data import DataLoader, Dataset, IterableDataset, Subset, TensorDataset
+from torch.utils.data import DataLoader, Dataset, IterableDataset, Subset
 
 from node.script.shard_record import Position, shard_record
 from protocol.errors import BadInput
@@ -171,16 +171,19 @@ class _Shard(Subset[object]):
         if name.startswith("__") or name in ("dataset", "indices"):  # unpickling asks before they exist
             raise AttributeError(name)
         value = getattr(self.dataset, name)
-        if name == "tensors" and isinstance(self.dataset, TensorDataset):
-            return tuple(one[self.indices] for one in value)
-        if self._has_rows(name, value):  # kept, since a loop may index it for each sample
-            value = vars(self)[name] = _take(value, np.array(self.indices, np.int64))
+        if _has_rows(name, value, len(self.dataset)):  # type: ignore[arg-type]
+            take = partial(_take, rows=np.array(self.indices, np.int64))
+            value = tuple(map(take, value)) if name == "tensors" else take(value)
+            vars(self)[name] = value  # a loop may index it for each sample
         return value
 
     def __setattr__(self, name: str, value: object) -> None:
-        if name not in ("dataset", "indices", *vars(self)):
-            with suppress(AttributeError):  # a read-only property is replaced on the shard
-                if not self._has_rows(name, getattr(self.dataset, name, value)):
+        if name not in ("dataset", "indices"):
+            whole = getattr(self.dataset, name, value)
+            if _has_rows(name, value, len(self)) or _has_rows(name, whole, len(self.dataset)):  # type: ignore[arg-type]
+                note(f"hearsay.shard: setting {name} on a shard changes no sample; to do so, set it earlier")
+            elif name not in vars(self):
+                with suppress(AttributeError):  # a read-only property is replaced on the shard
                     return setattr(self.dataset, name, value)
         return super().__setattr__(name, value)
 
@@ -190,9 +193,13 @@ class _Shard(Subset[object]):
         vars(other).update(vars(self), dataset=copy(self.dataset))
         return other
 
-    def _has_rows(self, name: str, value: object) -> bool:
-        shape = (len(value),) if isinstance(value, list | tuple) else getattr(value, "shape", None)
-        return name != "classes" and isinstance(shape, tuple) and shape[:1] == (len(self.dataset),)  # type: ignore[arg-type]
+
+def _has_rows(name: str, value: object, num_rows: int) -> bool:
+    """Say whether an attribute has an entry for each of so many samples, as `targets` has."""
+    if name == "tensors" and isinstance(value, tuple):  # of a TensorDataset
+        return all(_has_rows("", one, num_rows) for one in value)
+    shape = (len(value),) if isinstance(value, list | tuple) else getattr(value, "shape", None)
+    return name != "classes" and isinstance(shape, tuple) and shape[:1] == (num_rows,)
 
 
 def _numbered(dataset: Any, given: Any, name: str) -> Indices:  # noqa: ANN401

@@ -93,6 +93,14 @@ def test_the_tensors_of_a_part_have_its_rows():
     assert [part.tensors[0].tolist() for part in parts] == built_in()
 
 
+def test_rows_that_are_set_on_a_part_never_replace_those_of_the_data_set():
+    part = on_each(lambda: shard(TensorDataset(torch.tensor(ROWS)), LABELS))[0]
+    part.tensors = tuple(one.double() for one in part.tensors)
+    part.weights = [1.0] * len(part)
+    assert part.dataset.tensors[0].tolist() == list(ROWS)
+    assert not hasattr(part.dataset, "weights")
+
+
 def test_alone_nothing_changes():
     assert Context().run(shard, ROWS, LABELS) is ROWS
     assert Context().run(device_seed, 1337) == 1337
