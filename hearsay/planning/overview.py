@@ -128,7 +128,7 @@ def _radio_rows(plan: PlanFields) -> dict[str, str]:
 
 
 def _samples_table(plan: PlanFields) -> Table:
-    more_devices = "\n".join(left_out(len(plan.samples_per_class), MAX_DEVICES)) or None
+    more_devices = "\n".join(left_out(plan.clients or plan.devices, MAX_DEVICES)) or None
     samples = Table(title="training samples per class", title_justify="left", caption=more_devices)
     samples.add_column("client" if plan.clients else "device", justify="right")
     for label in range(max(map(len, plan.samples_per_class), default=0)):

@@ -93,23 +93,29 @@ def test_a_new_launch_starts_anew(start, tmp_path):
 AROUND_THE_MANUAL = """\
 import threading, torch, hearsay
 from pathlib import Path
+from torch.optim import swa_utils
 model = torch.nn.Linear(1, 1, bias=False)
 torch.nn.init.zeros_(model.weight)
 optimiser = torch.optim.SGD(model.parameters(), lr=1.0)
+loader = range(3)
+
+def train_step(batch):
+    mark = Path(f"waits-{peer.device}")
+    if peer.round == 5 and not mark.exists():
+        mark.touch()
+        threading.Event().wait()
+    model.weight.grad = -torch.ones(1, 1)
+    optimiser.step()
+    return 1.0
 
 def train_one_epoch():
-    mark = Path(f"waits-{peer.device}")
-    for _ in range(3):
-        if peer.round == 5 and not mark.exists():
-            mark.touch()
-            threading.Event().wait()
-        model.weight.grad = -torch.ones(1, 1)
-        optimiser.step()
-        peer.step(1.0)
+    for batch in loader:
+        peer.step(train_step(batch))
+
+def evaluate(model):
     return 0.5
 
 scheduler = torch.optim.lr_scheduler.StepLR(optimiser, 100)
-scaler = torch.amp.GradScaler("cpu")
 """
 RECIPE_OF_0_8 = """\
 with hearsay.join(model, optimiser) as peer:
@@ -132,8 +138,8 @@ with hearsay.join(model, optimiser) as peer:
 def test_the_loop_of_the_manual_continues_from_its_own_checkpoint(start, tmp_path, release):
     """It is stopped in round 5, and its checkpoint has round 3."""
     manual = (ROOT / "docs/scripts.md").read_text().partition("## Checkpoints")[2]
-    [loop] = (one for one in re.findall(r"```py\n(.*?)```", manual, re.DOTALL) if "train_one_epoch" in one)
-    loop = RECIPE_OF_0_8 if release == "0.8" else textwrap.dedent(loop)
+    [loop] = (one for one in re.findall(r"```py\n(.*?)```", manual, re.DOTALL) if "peer.epochs" in one)
+    loop = RECIPE_OF_0_8 if release == "0.8" else textwrap.dedent(loop) + 'assert state["step"] == 30'
     (tmp_path / "train.py").write_text(AROUND_THE_MANUAL + loop)
     command = (*LAUNCH, "--resume", "--set", "aggregation.correction=none")
     process = start(*command)
