@@ -26,7 +26,7 @@ def write_prediction(request: PredictionRequest) -> None:
         experiment = parse(settings, source="--separator")
     with redirect_stdout(sys.stderr):  # a user's file may print, too
         found = predict(experiment, folder, request.file, request.device, common=request.common)
-    for line in filter(None, (found.model_note, *found.warnings)):
+    for line in filter(None, (found.model_note, *(f"warning: {one}" for one in found.warnings))):
         sys.stderr.write(f"hearsay: {line}\n")
     columns = _columns(found, with_probabilities=request.probabilities)
     if not request.out:
