@@ -26,7 +26,7 @@ TUNED = ("graph.kind=ring,complete", "seed=1:2", "--tune", "training.learning_ra
 PAPER = (
     "--set=devices=4",
     "--set=rounds=5",
-    "--tune=training.learning_rate=0.0001,0.001",
+    "--tune=training.learning_rate=0.0001,0.02",
     "--tune-on=holdout",
 )
 """The options of a small sweep of `write_paper_study`."""

@@ -570,7 +570,7 @@ def test_paper_study_continues_from_a_copy(cluster, shell, tmp_path):
     assert stored["tuning"]["on"] == "holdout"
     first, *others = tomllib.loads(file.read_text())["variants"]
     rates = {cell["settings"]["variant"]: cell["tuned"]["training.learning_rate"] for cell in stored["cells"]}
-    assert rates == {first: OWN_CANDIDATE} | dict.fromkeys(others, 0.001)
+    assert rates == {first: OWN_CANDIDATE} | dict.fromkeys(others, 0.02)
     tables = [shell("table", one / "runs/snr", "--x", "radio.snr_db")[:2] for one in (copy, local)]
     assert tables[0] == tables[1]
     assert (tables[0][0], first in tables[0][1]) == (0, True)
