@@ -129,7 +129,7 @@ def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
 
 
 def _or_clients(data: Data) -> str:
-    """Return the end of an advice to lower a setting."""
+    """Return a clause for error messages that also advises fewer `data.clients`, if that is set."""
     return f", or lower data.clients (now {data.clients})" if data.clients else ""
 
 

@@ -42,7 +42,7 @@ class Optimiser:
         self._torch.state.clear()
 
     def restart(self) -> None:
-        """Begin anew. Unlike `forget`, this also resets what a custom optimiser keeps beside its state."""
+        """Recreate the optimiser. `forget` would miss what a custom one keeps outside its `state`."""
         if not self._is_plain_sgd:
             self._torch = _create(self._model, self._training)
 

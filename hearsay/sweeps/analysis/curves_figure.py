@@ -102,7 +102,7 @@ def _fill(figure: Figure, found: Curves, width: str) -> Axes:
 
 
 def _as_text(text: str) -> str:
-    """Return a text in which matplotlib finds no mathematics, though the user may later set some."""
+    """Escape the dollar signs of a label, so that matplotlib does not typeset it as mathematics."""
     return text.replace("$", r"\$")
 
 
