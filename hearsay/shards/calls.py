@@ -31,7 +31,7 @@ def shard(
             data set, which becomes a `Subset`; an iterable one; or a tuple or dict of these. The `Subset`
             reads and sets the data set's attributes, such as `transform`. One with an entry per sample, such
             as `targets`, is a copy of the part's rows, and setting it does not change the samples. Methods
-            act on the whole data set. After `random_split`, set a transform before you call this function.
+            act on the whole data set. Its `indices` are positions in `dataset`, even if that is a `Subset`.
         labels: The class of each sample, or the name of that column. Without them, the partitions
             `dirichlet` and `shards` give IID parts.
         groups: The group of each sample, or the name of that column, for the partition `groups`.

@@ -161,6 +161,10 @@ def _take(dataset: Any, rows: Indices | slice) -> object:  # noqa: ANN401
         return dataset.select(indices)
     if isinstance(dataset, list | tuple | range):
         return [dataset[index] for index in indices]
+    if type(dataset) is Subset:  # of random_split; alone, a script sets `train.dataset.transform`
+        split = _Shard(dataset.dataset, dataset.indices)
+        vars(split).update(vars(dataset))
+        dataset = split
     return _Shard(dataset, indices)
 
 
@@ -182,7 +186,7 @@ class _Shard(Subset[object]):
             whole = getattr(self.dataset, name, value)
             if _has_rows(name, value, len(self)) or _has_rows(name, whole, len(self.dataset)):  # type: ignore[arg-type]
                 note(f"hearsay.shard: setting {name} on a shard changes no sample; to do so, set it earlier")
-            elif name not in vars(self):
+            elif name not in vars(self) and not isinstance(self.dataset, _Shard):  # a split passes nothing on
                 with suppress(AttributeError):  # a read-only property is replaced on the shard
                     return setattr(self.dataset, name, value)
         return super().__setattr__(name, value)

@@ -80,6 +80,25 @@ def test_a_part_has_the_attributes_of_its_data_set():
         assert other[1][0] == rows[1] ** 2
 
 
+def test_a_transform_reaches_the_samples_of_a_split_as_it_does_alone():
+    def samples():
+        whole = Pictures()
+        split = Subset(whole, range(99, 9, -1))
+        split.weights = [*split.indices]
+        train = shard(split)
+        train.dataset = copy.copy(train.dataset)
+        train.dataset.transform = np.negative
+        train.transform = np.square  # a Subset ignores it
+        in_worker = pickle.loads(pickle.dumps(train))  # noqa: S301
+        found = next(iter(DataLoader(in_worker, 100)))[0].tolist()
+        assert found == [-row for row in train.weights]
+        assert [train.dataset.targets[index] for index in train.indices] == LABELS[train.weights].tolist()
+        assert whole[5][0] == 5
+        return found
+
+    assert sorted(np.concatenate(on_each(samples))) == sorted(Context().run(samples)) == [*range(-99, -9)]
+
+
 def test_labels_that_are_set_on_a_part_stay_there():
     part = on_each(lambda: shard(Pictures(), LABELS))[0]
     part.targets = [7] * len(part)
