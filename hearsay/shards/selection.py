@@ -163,7 +163,7 @@ def _take(dataset: Any, rows: Indices | slice) -> object:  # noqa: ANN401
         return [dataset[index] for index in indices]
     if type(dataset) is Subset:  # of random_split; alone, a script sets `train.dataset.transform`
         split = _Shard(dataset.dataset, dataset.indices)
-        vars(split).update(vars(dataset))
+        object.__setattr__(split, "__dict__", vars(dataset))  # later changes of the split must count
         dataset = split
     return _Shard(dataset, indices)
 
@@ -182,7 +182,10 @@ class _Shard(Subset[object]):
         return value
 
     def __setattr__(self, name: str, value: object) -> None:
-        if name not in ("dataset", "indices"):
+        if name == "dataset" and isinstance(split := vars(self).get(name), _Shard):
+            if isinstance(value, Sized) and len(value) > len(split):  # it has the other splits' rows too
+                value = _take(value, np.array(split.indices))
+        elif name not in ("dataset", "indices"):
             whole = getattr(self.dataset, name, value)
             if _has_rows(name, value, len(self)) or _has_rows(name, whole, len(self.dataset)):  # type: ignore[arg-type]
                 note(f"hearsay.shard: setting {name} on a shard changes no sample; to do so, set it earlier")

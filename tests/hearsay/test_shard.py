@@ -99,6 +99,19 @@ def test_a_transform_reaches_the_samples_of_a_split_as_it_does_alone():
     assert sorted(np.concatenate(on_each(samples))) == sorted(Context().run(samples)) == [*range(-99, -9)]
 
 
+@pytest.mark.parametrize("changed", ["split", "part"])
+def test_a_split_keeps_its_rows_when_its_data_set_is_replaced(changed):
+    def samples():
+        split = Subset(Pictures(), range(99, 9, -1))
+        part = shard(split)
+        other = Pictures()
+        other.transform = np.negative
+        {"split": split, "part": part}[changed].dataset = other
+        return [sample for sample, _ in part]
+
+    assert sorted(np.concatenate(on_each(samples))) == sorted(Context().run(samples)) == [*range(-99, -9)]
+
+
 def test_labels_that_are_set_on_a_part_stay_there():
     part = on_each(lambda: shard(Pictures(), LABELS))[0]
     part.targets = [7] * len(part)
