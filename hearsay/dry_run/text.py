@@ -59,7 +59,7 @@ def _inputs(preview: Preview) -> Iterator[str]:
 def _statistics(preview: Preview) -> Iterator[str]:
     if not preview.has_coordinator:
         return
-    yield "host name, process ID, address, and the size and hashes of the model"
+    yield "host name, process ID, address, a GPU's name and UUID, and the size and hashes of the model"
     if preview.data:
         counts = preview.data.summary
         yield f"{counts.num_train:,} training rows, {counts.num_test:,} test rows, and a hash of the data"
