@@ -70,7 +70,7 @@ class Peer:
         """Number of processes of this device."""
         self._rounds: ScriptRounds | RankRounds | None = None
         self._arguments: JoinArguments | None = None
-        self._stored_epoch: tuple[int, int] | None = None
+        self._stored_epoch: tuple[int, int, int] | None = None
         self._can_average_exactly = False
         self._may_rest = False
         self._is_timed = False
@@ -234,7 +234,7 @@ class Peer:
         for epoch in range(loop.epoch if loop else 0, num_epochs):
             if loop:
                 loop.begin_epoch()
-                self._stored_epoch = (epoch, int(num_epochs))
+                self._stored_epoch = (epoch, int(num_epochs), self._rounds.round if self._rounds else 0)
             if self._rounds:  # after an exit in a second loop, a resume repeats the last epoch of the first
                 self._rounds.open_epoch = self._stored_epoch
             yield epoch

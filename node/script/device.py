@@ -198,7 +198,12 @@ def _run_script(
             and stored.epochs.is_used
             and (left := (ranks or rounds).open_epoch)
         ):
-            epochs = EpochCount(done=left[0], total=left[1])
+            done_epochs, num_epochs, epoch_round = left
+            epochs = EpochCount(done=done_epochs, total=num_epochs)
+            if rounds.round > epoch_round:
+                say(
+                    f"a resume repeats epoch {done_epochs + 1}; to lose no steps, exit at the top of the loop"
+                )
         done = participant.finish(rounds.rounds_done, has_finished=not is_stopped, epochs=epochs, judge=judge)
     if not is_stopped:
         require_exchange(done, place.folder)

@@ -111,8 +111,8 @@ class ScriptRounds:
         """It calls `before_first_step`, unless several ranks have to do so together."""
         self.save: Callable[[], object] = tuple
         self.stored = stored
-        self.open_epoch: tuple[int, int] | None = None
-        """The current epoch of `peer.epochs` and the number of epochs, until its loop has run to the end."""
+        self.open_epoch: tuple[int, int, int] | None = None
+        """While `peer.epochs` loops: the epoch, the number of epochs, and the round at the epoch's start."""
         self._announced_steps: int | None = None
         """What a call of `peer.epochs` announces in place of the device's steps."""
         self.overrun: Overrun | None = None

@@ -168,6 +168,7 @@ def test_a_script_that_exits_in_its_loop_is_continued(scripts, uninterrupted):
         mark.unlink()
         assert (summary["how"], summary["epochs"]) == ("finished", {"done": epoch, "total": EPOCHS})
         assert f"{epoch} of {EPOCHS}" in scripts.output
+        assert f"a resume repeats epoch {epoch + 1};" in scripts.output
     assert_same_outcome(outcome(scripts.run("exits")), uninterrupted)
 
 

@@ -21,7 +21,10 @@ MAX_CACHE_CHANGES = 2
 SPECTRAL_NORM = ("weight_u", "weight_v", "._u", "._v")
 """Buffers that follow from the averaged weights."""
 NEW = "added or replaced after hearsay.join, and not averaged; create all layers before hearsay.join"
-FROZEN = "changed, but not averaged; list in model.shared, or in model.local to keep one on each device"
+FROZEN = (
+    "changed, but not averaged, nor stored for a resume; list in model.shared, or in model.local to keep one "
+    "on each device"
+)
 INTEGERS = "changed, but only floats are averaged; use floats and model.shared, or list in model.local"
 OUTSIDE = (
     "trained by an optimiser outside the joined model, and not averaged; pass hearsay.join a list or dict "

@@ -74,7 +74,7 @@ class RankRounds:
     def __init__(self, link: RankLink, arguments: JoinArguments, terminated: Event) -> None:
         self._terminated = terminated
         self._link = link
-        self.open_epoch: tuple[int, int] | None = None
+        self.open_epoch: tuple[int, int, int] | None = None
         self.group = link.group
         self._optimisers = unwrap(arguments.optimiser)
         state = OptimiserState(with_wrappers(arguments.optimiser), arguments.state_keys)

@@ -281,7 +281,8 @@ def _array_in(file: Path) -> Array:
             samples: Array = found[found.files[0] if len(found.files) == 1 else "x"]
     except (OSError, ValueError, BadZipFile, KeyError, EOFError) as error:
         raise BadInput(
-            f"{file}: this run was trained on arrays; give an npy file, or an npz with x"
+            f"{file}: this run was trained on arrays; prepare the samples as its data set does, and give an "
+            "npy file, or an npz with x"
         ) from error
     return samples
 

@@ -37,6 +37,7 @@ def save_description(data: Data, schema: Schema, offsets: tuple[float, ...], fol
         content["pixels"] = schema.pixels.model_dump(mode="json")
     if schema.form.is_normalised:
         content["needs_transform"] = True
+        note("note: the model needs images after the transform of the test set, such as its Normalize")
     if data.kind in IMAGE_SETS:
         content["normalisation"] = {"mean": IMAGE_SETS[data.kind].mean, "std": IMAGE_SETS[data.kind].std}
     (folder / DESCRIPTION).write_text(json.dumps(content, indent=2), encoding="utf-8")

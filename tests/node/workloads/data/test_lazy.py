@@ -165,7 +165,7 @@ def test_padding_gets_no_prediction(own):
     ids=["normalised", "unscaled", "augmented", "bicubic"],
 )
 def test_raw_pixels_get_one_warning_after_a_transform(
-    own, monkeypatch, tmp_path, is_lazy, train, test, is_normalised
+    own, monkeypatch, capsys, tmp_path, is_lazy, train, test, is_normalised
 ):
     def images(pixel):
         x = np.full((8, 1, 2, 2), pixel, np.float32)
@@ -190,3 +190,4 @@ def test_raw_pixels_get_one_warning_after_a_transform(
     assert num_warnings(prepared) == 0
     save_description(data, schema, (), tmp_path)
     assert json.loads((tmp_path / "columns.json").read_text()).get("needs_transform", False) == is_normalised
+    assert ("needs images after the transform" in capsys.readouterr().err) == is_normalised
