@@ -121,8 +121,8 @@ class _OnAir:
     def __init__(self, run: History) -> None:
         self._has_extra_costs = has_extra_costs(run.devices)
         self._costs: dict[tuple[int, int], dict[str, float]] = {}
-        self._arrived = defaultdict[tuple[int, int], tuple[float, int]](lambda: (0.0, 0))
-        """The sum and the number of SINRs, by sender and round."""
+        self._arrived = defaultdict[tuple[int, int], list[tuple[float, int]]](list)
+        """Each receiver's sum and number of SINRs, by sender and round."""
         self._of_channel: dict[int, dict[str, float]] = {}
         self._stayed = set(run.stayed)
         self._shares_rounds = not run.started.staleness_rounds
@@ -136,8 +136,7 @@ class _OnAir:
             self._costs[row] |= {"extra_s": report.cost.extra_air_s, "extra_j": report.cost.extra_j}
         for sender, link in report.links.items():
             if link.num_sinrs and self._shares_rounds:
-                total, count = self._arrived[sender, report.round]
-                self._arrived[sender, report.round] = total + link.sinr_sum, count + link.num_sinrs
+                self._arrived[sender, report.round].append((link.sinr_sum, link.num_sinrs))
         if report.channel_values:
             self._of_channel[report.round] = report.channel_values
         if report.method_values:
@@ -148,7 +147,8 @@ class _OnAir:
         rows = sorted(self._costs, key=lambda row: (row[0] not in self._stayed, row[0]), reverse=True)
         first = {round_: device for device, round_ in rows}
         for row, costs in self._costs.items():
-            costs["sinr_db"] = _sinr_db(*self._arrived[row])
+            arrived = sorted(self._arrived[row])  # or the rounding would depend on the order of the reports
+            costs["sinr_db"] = _sinr_db(sum(one for one, _ in arrived), sum(count for _, count in arrived))
         table = _with_values(table, self._costs, "radio_")
         of_channel = {(first[round_], round_): one for round_, one in self._of_channel.items()}
         table = _with_values(table, of_channel, "channel_")

@@ -5,6 +5,7 @@ import json
 import numpy as np
 import pytest
 import torch
+from pandas.testing import assert_frame_equal
 
 import hearsay
 from coordinator.results.history import frames
@@ -135,6 +136,17 @@ def test_transmitted_bytes_fill_the_airtime_at_a_fixed_rate(settings):
 def test_packets_that_collide_are_counted_again():
     run = history_of("radio.access=aloha", "radio.cast=unicast", "radio.snr_db=30")
     assert frames.devices(run).tx_bytes.sum() > 1.05 * 6 * 8 * FRAME_BYTES
+
+
+@pytest.mark.parametrize("more", [["graph.kind=complete"], SERVER], ids=["gossip", "server"])
+def test_no_table_depends_on_the_order_in_which_the_devices_report(more):
+    experiment = with_settings("rounds=20", *more)
+    events = events_of(experiment, rehearse(experiment))
+    reports = [one for one in events if isinstance(one, Report)]
+    reordered = iter(sorted(reports, key=lambda one: (one.round, -one.device)))
+    other = [next(reordered) if isinstance(one, Report) else one for one in events]
+    for table in (frames.rounds, frames.devices, frames.links):
+        assert_frame_equal(table(history(events)), table(history(other)), check_exact=True)
 
 
 def test_rounds_of_release_08_lack_them(tmp_path):
