@@ -32,6 +32,7 @@ def shard(
             reads and sets the data set's attributes, such as `transform`. One with an entry per sample, such
             as `targets`, is a copy of the part's rows, and setting it does not change the samples. Methods
             act on the whole data set. Its `indices` are positions in `dataset`, even if that is a `Subset`.
+            With nested splits, set a transform before you call this function.
         labels: The class of each sample, or the name of that column. Without them, the partitions
             `dirichlet` and `shards` give IID parts.
         groups: The group of each sample, or the name of that column, for the partition `groups`.

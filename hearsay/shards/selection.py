@@ -183,7 +183,8 @@ class _Shard(Subset[object]):
 
     def __setattr__(self, name: str, value: object) -> None:
         if name == "dataset" and isinstance(split := vars(self).get(name), _Shard):
-            if isinstance(value, Sized) and len(value) > len(split):  # it has the other splits' rows too
+            is_whole = isinstance(value, Sized) and len(value) == len(split.dataset) > len(split)  # type: ignore[arg-type]
+            if is_whole and value is not split.dataset:  # or the shard would get rows of the other splits
                 value = _take(value, np.array(split.indices))
         elif name not in ("dataset", "indices"):
             whole = getattr(self.dataset, name, value)
@@ -197,7 +198,8 @@ class _Shard(Subset[object]):
     def __copy__(self) -> "_Shard":
         """Copy the data set too, so that the copy can get another transform."""
         other = _Shard(self.dataset, self.indices)
-        vars(other).update(vars(self), dataset=copy(self.dataset))
+        is_split = isinstance(self.dataset, _Shard)  # alone, its copy shares the data set
+        vars(other).update(vars(self), dataset=self.dataset if is_split else copy(self.dataset))
         return other
 
 

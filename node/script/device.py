@@ -178,6 +178,10 @@ def _run_script(
                 if not is_deliberate(error):
                     raise
                 ending = error
+                if left := (ranks or rounds).open_epoch:
+                    epoch, _, first_of_epoch = left
+                    if rounds.round > first_of_epoch:
+                        say(f"a resume repeats epoch {epoch + 1}, which is stored only after the loop's body")
             rounds.close()
             shard_record().end()
         except BaseException as error:
@@ -198,12 +202,7 @@ def _run_script(
             and stored.epochs.is_used
             and (left := (ranks or rounds).open_epoch)
         ):
-            done_epochs, num_epochs, epoch_round = left
-            epochs = EpochCount(done=done_epochs, total=num_epochs)
-            if rounds.round > epoch_round:
-                say(
-                    f"a resume repeats epoch {done_epochs + 1}; to lose no steps, exit at the top of the loop"
-                )
+            epochs = EpochCount(done=left[0], total=left[1])
         done = participant.finish(rounds.rounds_done, has_finished=not is_stopped, epochs=epochs, judge=judge)
     if not is_stopped:
         require_exchange(done, place.folder)

@@ -10,7 +10,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from torch.utils.data import DataLoader, IterableDataset, Subset, TensorDataset
+from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, TensorDataset
 
 from coordinator.launch.scripts.launcher import variables_of
 from hearsay import BadInput, device_seed, join, shard
@@ -110,6 +110,17 @@ def test_a_split_keeps_its_rows_when_its_data_set_is_replaced(changed):
         return [sample for sample, _ in part]
 
     assert sorted(np.concatenate(on_each(samples))) == sorted(Context().run(samples)) == [*range(-99, -9)]
+
+
+def test_a_part_of_a_split_can_be_extended_and_flattened_like_a_subset():
+    whole = Pictures()
+    part = on_each(lambda: shard(Subset(whole, range(99, 9, -1))))[0]
+    samples = list(part)
+    longer = copy.copy(part)
+    longer.dataset = ConcatDataset([part.dataset, whole])
+    part.indices = [part.dataset.indices[index] for index in part.indices]
+    part.dataset = part.dataset.dataset
+    assert list(part) == list(longer) == samples
 
 
 def test_labels_that_are_set_on_a_part_stay_there():

@@ -161,14 +161,14 @@ def test_two_stops_change_nothing_with_other_loops_and_methods(scripts, settings
 
 
 def test_a_script_that_exits_in_its_loop_is_continued(scripts, uninterrupted):
-    for epoch in (0, 3):
-        mark = scripts._prepared("exits") / f"exit-{epoch}"
+    for place, epoch in (("exit", 0), ("top", 1), ("exit", 3)):
+        mark = scripts._prepared("exits") / f"{place}-{epoch}"
         mark.touch()
         summary = outcome(scripts.run("exits"))["summary"]
         mark.unlink()
         assert (summary["how"], summary["epochs"]) == ("finished", {"done": epoch, "total": EPOCHS})
         assert f"{epoch} of {EPOCHS}" in scripts.output
-        assert f"a resume repeats epoch {epoch + 1};" in scripts.output
+        assert (f"a resume repeats epoch {epoch + 1}," in scripts.output) == (place == "exit")
     assert_same_outcome(outcome(scripts.run("exits")), uninterrupted)
 
 

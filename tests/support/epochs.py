@@ -63,6 +63,8 @@ with hearsay.join(joined, optimiser, score="error", higher_is_better=False, **si
     noise, best = np.random.default_rng(own), {{"error": float("inf")}}
     peer.log(first_error=error())
     for epoch in peer.epochs(num_epochs, scheduler, scaler, noise, best):
+        if pathlib.Path(f"top-{{epoch - peer.device}}").exists():
+            sys.exit(0)
         model.train()
         while os.getenv("CRASH") == str(epoch) and not pathlib.Path("back").exists():
             peer.step()
@@ -99,6 +101,7 @@ pathlib.Path(f"result-{{peer.device}}-{{peer.rank}}.json").write_text(json.dumps
 It then creates `held`.
 
 With a file `exit-N`, device 0 exits in epoch N, and device 1 in the next.
+With `top-N`, they do so before its steps.
 
 With CRASH, it dies at that place instead, and the other devices stay in that epoch until it is back.
 """
