@@ -5,11 +5,13 @@ import re
 import shutil
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
+from tests.tools.chaos import __main__ as chaos
 from tests.tools.skips import MARKERS, VARIABLE
 
 PARTS = ["engines", "tests", "versions", "simulate", "chaos"]
@@ -52,7 +54,7 @@ def release(tmp_path):
     folder.mkdir(parents=True)
 
     def release(*parts, **replaced):
-        mocks = dict.fromkeys(["slurmctld", "slurmd", "sbatch", "ip", "unshare", "micromamba", "python"], "")
+        mocks = dict.fromkeys(["apt-get", "sudo", "ip", "unshare", "micromamba", "python"], "")
         for name, code in (mocks | {"make": "echo ran $1"} | replaced).items():
             (folder / name).write_text(f"#!/bin/sh\n{code}\n")
             (folder / name).chmod(0o755)
@@ -86,6 +88,15 @@ def test_skipped_parts_are_listed(release):
     code, results, skipped = release("engines", "chaos", unshare="exit 1")
     assert (code, results) == (0, {"engines": "skipped", "chaos": "passed"})
     assert skipped == ["engines: no network namespace here", *(f"{one}: not in PARTS" for one in PARTS[1:4])]
+
+
+@pytest.mark.parametrize("give_up", [pytest.skip, pytest.fail, sys.exit])
+def test_chaos_reports_a_plan_that_gives_up(monkeypatch, tmp_path, give_up):
+    plan = SimpleNamespace(carry_out=lambda *_: give_up("no nft"))
+    monkeypatch.setattr(chaos, "draw", lambda _: plan)
+    monkeypatch.setattr(chaos, "commands", list)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    assert chaos.run(1).endswith(": no nft")
 
 
 def test_unknown_part_is_refused(release):

@@ -20,7 +20,7 @@ code=0
 part_engines() {
     local PATH=$bin:$PWD/.venv/bin:$PATH:/usr/sbin  # the jobs of Slurm call `hearsay`
     command -v slurmctld slurmd sbatch | [ "$(wc -l)" = 3 ] || install slurmctld slurmd slurm-client
-    command -v ip >/dev/null || install iproute2
+    install_network_programs
 
     # Ray looks for the metadata services of clouds, and this Slurm accepts jobs without authentication.
     local isolated=(unshare --net)
@@ -41,6 +41,8 @@ part_tests() {
     local failed=0
     kpsewhich booktabs.sty >/dev/null 2>&1 || install texlive-latex-recommended
     command -v pdftotext >/dev/null || install poppler-utils
+    command -v "${HEARSAY_CHROMIUM:-chromium-headless-shell}" >/dev/null || install chromium-headless-shell fonts-liberation
+    install_network_programs
     make extras || return
     if [ -x "$box" ]; then  # CI runs the other container tests
         markers='(release or optional or gpu) and not docker'
@@ -63,7 +65,12 @@ part_simulate() {
 }
 
 part_chaos() {
+    install_network_programs
     make chaos
+}
+
+install_network_programs() {
+    PATH=$PATH:/usr/sbin command -v ip tc nft | [ "$(wc -l)" = 3 ] || install iproute2 nftables
 }
 
 # If this is not possible, the tests that need the programs are skipped.

@@ -45,7 +45,10 @@ def run(seed):
     plan, folder, begun = draw(seed), Path(tempfile.mkdtemp(prefix=f"chaos-{seed}-")), monotonic()
     try:
         complaint = plan.carry_out(commands(), folder)
-    except Exception as error:  # noqa: BLE001  # the other plans still run
+    except KeyboardInterrupt:
+        raise
+    # pytest's skips and failures are not Exceptions. If one ends a worker, the pool waits forever.
+    except BaseException as error:  # noqa: BLE001
         (folder / "traceback.txt").write_text(traceback.format_exc())
         complaint = f"{type(error).__name__}: {error}"
     if not complaint:
