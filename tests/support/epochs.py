@@ -22,7 +22,11 @@ from torch import nn
 
 def hold(place):
     mark = pathlib.Path("hold")
-    if mark.exists() and mark.read_text() == f"{{peer.device}} {{place}}" and not peer.rank:
+    try:
+        wanted = mark.read_text()
+    except FileNotFoundError:  # another device can remove it at any time
+        return
+    if wanted == f"{{peer.device}} {{place}}" and not peer.rank:
         mark.unlink()
         pathlib.Path("held").touch()
         if os.getenv("CRASH"):
