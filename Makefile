@@ -28,7 +28,7 @@ ENVS ?= $(VENV)
 SINCE ?= HEAD
 FILES ?=
 # The commit of the last release, with which make bench compares.
-RELEASE ?= 8551c0d2
+RELEASE ?= ca02aba0
 PROGRAMS ?=
 # Parts of test-release; see tests/tools/release.sh.
 PARTS ?=
