@@ -9,8 +9,7 @@ from time import monotonic
 from pydantic import ValidationError
 
 from coordinator.results.folder.run_folder import SUMMARY
-from coordinator.results.log.events import Started
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import Started, parse_event
 from coordinator.results.log.parts import EVENTS
 from coordinator.results.log.tail import LogTail, Rewritten
 from hearsay.dashboard.positions import Positions, read_tracks

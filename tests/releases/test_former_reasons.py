@@ -1,20 +1,22 @@
-"""Logs of releases give the reason of a death only as text; a new coordinator decides as theirs did."""
+"""Logs of earlier releases may repeat fields, and give the reason of a death only as text."""
 
 import json
 from pathlib import Path
 
 import pytest
+from pydantic import ValidationError
 
 from coordinator.control.member import State
 from coordinator.control.roster import Roster
 from coordinator.network.network import lay_out
 from coordinator.results.history.history import History
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import parse_event
 from protocol.stored.reading import stored_events, stored_experiment
 from protocol.wire.messages.from_device import Rejoin
 from tests.support.builders import make_ready
 
-RUN = Path(__file__).with_name("stored") / "format3" / "table" / "interrupted"
+STORED = Path(__file__).with_name("stored")
+RUN = STORED / "format3" / "table" / "interrupted"
 
 
 def died(reason, **fields):
@@ -50,3 +52,29 @@ def test_takeover_of_a_stored_log(reason, cause):
 
 def test_text_of_a_current_log_decides_nothing():
     assert parse_event(died("silent input", cause="other")).cause == "other"
+
+
+def with_former_fields(event):
+    """Return an event as releases up to 0.10 wrote it with `log.former_fields`."""
+    match event["kind"]:
+        case "started":
+            return event | {"scheme": event["radio"]}
+        case "scheduled":
+            return event | {"scheme": event["aggregation"]}
+        case "report":
+            copies = {"heard": event["links"], "spent": event["cost"], "pilot": event["calibration"]}
+            return event | copies | {name: event["metrics"].get(name) for name in ("accuracy", "test_loss")}
+    return event
+
+
+def test_repeated_fields_are_dropped():
+    lines = (STORED / "format5/group/run/events.jsonl").read_bytes().splitlines()
+    former = [with_former_fields(json.loads(line)) for line in lines]
+    assert {one["kind"] for one in former} >= {"started", "scheduled", "report"}
+    assert [parse_event(json.dumps(one).encode()) for one in former] == list(map(parse_event, lines))
+
+
+@pytest.mark.parametrize("line", [b"{", b"[]", b"\xff", b'{"kind": []}', died(None), died("", heard={})])
+def test_damaged_line_is_refused(line):
+    with pytest.raises(ValidationError):
+        parse_event(line)

@@ -4,15 +4,17 @@ A device's `Report` is stored as it was sent (protocol/wire/messages/); the coor
 """
 # See docs/decisions/0006-the-report-is-the-log-line.md
 
+import json
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Literal, NamedTuple, TypeAlias
 
-from pydantic import Field, NonNegativeInt, TypeAdapter
+from pydantic import Field, NonNegativeInt, TypeAdapter, ValidationError
 
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals
 from protocol.host.loss import Cause
+from protocol.stored.formats.events import current_event
 from protocol.wire.messages.base import Message
 from protocol.wire.messages.from_device import Done, EpochCount, Report, Score, Way
 from protocol.wire.messages.validation import SiteVerdict
@@ -204,7 +206,7 @@ class Died(Message):
     """Rounds that it had reported."""
     reason: str
     cause: Cause = "other"
-    """Kind of the reason. Logs before format 4 lack it; `parse_event` derives it for them."""
+    """Kind of the reason."""
     wall_s: float
     """Host seconds since the start."""
     fault: NonNegativeInt | None = None
@@ -342,6 +344,21 @@ Event: TypeAlias = Annotated[
     Field(discriminator="kind"),
 ]
 EVENT: TypeAdapter[Event] = TypeAdapter(Event)
+_OBJECT = TypeAdapter(dict[str, object])
+
+
+def parse_event(line: bytes) -> Event:
+    """Parse a line that this or an earlier release has logged; raises ValidationError."""
+    try:
+        event = EVENT.validate_json(line)
+    except ValidationError:
+        return _parse_converted(line)
+    # Conversion is slow, and among valid events only a death can need it.
+    return _parse_converted(line) if isinstance(event, Died) else event
+
+
+def _parse_converted(line: bytes) -> Event:
+    return EVENT.validate_json(json.dumps(current_event(_OBJECT.validate_json(line))))
 
 
 def closing_events(device: int, done: Done) -> list[Warned | Validated]:

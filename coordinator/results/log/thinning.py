@@ -12,8 +12,8 @@ from coordinator.results.log.events import (
     SourceSpan,
     Thinned,
     Transferred,
+    parse_event,
 )
-from coordinator.results.log.former_events import parse_event
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals
 from protocol.wire.messages.from_device import Report

@@ -8,8 +8,7 @@ from sklearn.metrics import roc_auc_score
 
 from coordinator.control.server import MAX_MESSAGE_BYTES
 from coordinator.results.history.history import history
-from coordinator.results.log.events import Consensus, Left, MeanEvaluated
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import Consensus, Left, MeanEvaluated, parse_event
 from coordinator.results.log.thinning import thin
 from coordinator.results.sink import metrics_by_round
 from coordinator.results.summary.majority import majority_warnings

@@ -4,7 +4,7 @@ from greenlet import greenlet
 
 from coordinator.results.history.device_warnings import MAX_LINES, DeviceWarnings
 from coordinator.results.history.history import history
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import parse_event
 from coordinator.results.log.thinning import thin
 from protocol.host.notes import take_warnings, warn
 from protocol.wire.messages.base import pack

@@ -7,7 +7,7 @@ import pytest
 
 from coordinator.results.history.history import history
 from coordinator.results.history.influence import Influence
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import parse_event
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.reach import reach_of
 from protocol.errors import BadInput

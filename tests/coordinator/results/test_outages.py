@@ -7,8 +7,7 @@ from rich.console import Console
 
 from coordinator.results.history.history import history
 from coordinator.results.history.run_state import RunState
-from coordinator.results.log.events import Died, Left, Returned
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import Died, Left, Returned, parse_event
 from coordinator.results.log.real_totals import MAX_OUTAGES
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.summary import summarise

@@ -7,7 +7,7 @@ from rich.console import Console
 
 from coordinator.results.history import frames
 from coordinator.results.history.history import history
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import parse_event
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.summary import summarise
 from coordinator.results.summary.table import summary_table

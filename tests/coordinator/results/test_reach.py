@@ -3,8 +3,7 @@
 import pytest
 
 from coordinator.results.history.history import history
-from coordinator.results.log.events import Consensus, Died, Finished, Returned
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import Consensus, Died, Finished, Returned, parse_event
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.summary import summarise
 from protocol.experiment.experiment import Experiment

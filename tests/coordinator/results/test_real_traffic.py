@@ -11,7 +11,7 @@ from coordinator.results.folder.resume_point import ResumePoint
 from coordinator.results.history import frames
 from coordinator.results.history.history import history
 from coordinator.results.history.real_traffic import real_traffic
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import parse_event
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary import traffic_tables

@@ -5,8 +5,7 @@ import json
 import pytest
 
 from coordinator.results.history.history import history
-from coordinator.results.log.events import Finished
-from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.events import Finished, parse_event
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.notebook import as_text
 from coordinator.results.summary.summary import Summary, summarise

@@ -1,0 +1,1 @@
+"""Converts what earlier releases stored into the current format, in memory."""
