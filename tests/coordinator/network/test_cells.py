@@ -104,15 +104,15 @@ def test_title_comments_and_minus_signs(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("text", "first_row", "says"),
-    [
-        ("0,5,7\n1,0,8\n2,6,0", [0, 5, 7], ""),
-        ("0\t\t5\t7\n1\t4\t\t8\n2\t6\t9\t", [np.nan, 5, 7], "first column is read as devices"),
-        ("0,5\t7\n1,0\t8\n2,6\t0", [0, 5, 7], "all numbers are read as SNRs"),
-    ],
+    ("text", "first_row"),
+    [("0,5,7\n1,0,8\n2,6,0", [0, 5, 7]), ("0\t\t5\t7\n1\t4\t\t8\n2\t6\t9\t", [np.nan, 5, 7])],
 )
-def test_square_of_numbers_is_never_silently_read_otherwise(tmp_path, capsys, text, first_row, says):
+def test_first_column_has_labels_only_if_there_is_one_too_many(tmp_path, text, first_row):
     (tmp_path / "snr").write_text(text)
     np.testing.assert_array_equal(read_snr_matrix(str(tmp_path / "snr"), 3, [])[0], first_row)
-    said = capsys.readouterr().err
-    assert says in said if says else not said
+
+
+def test_matrix_with_mixed_separators_is_refused(tmp_path):
+    (tmp_path / "snr").write_text("0,5\t7\n1,0\t8\n2,6\t0")
+    with pytest.raises(BadInput, match=r"radio\.snr_file"):
+        read_snr_matrix(str(tmp_path / "snr"), 3, [])

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coordinator.network.cells import plain_numbers, read_rows
+from coordinator.network.cells import read_rows
 from protocol.data.given_schema import read_dictionary
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
@@ -14,7 +14,6 @@ READERS = {
     "experiment": load,
     "dictionary": read_dictionary,
     "table": lambda file: read_rows(file, "graph.file"),
-    "matrix": lambda file: plain_numbers(file, "radio.snr_file"),
     "key": read_key_file,
     "secret": read_secret,
 }
