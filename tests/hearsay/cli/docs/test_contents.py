@@ -1,11 +1,8 @@
-"""The list of pages, and the topics that `hearsay docs` has ever had."""
+"""The list of pages that `hearsay docs` shows."""
 
 import re
-from pathlib import Path
 
-import pytest
-
-from hearsay.cli.docs.contents import FOR_DEVELOPERS, FORMER_PAGES, PARTS, REFERENCE
+from hearsay.cli.docs.contents import FOR_DEVELOPERS, PARTS, REFERENCE
 from protocol.host.bundled import DOCS
 from tests.support.cli import invoke
 
@@ -27,21 +24,6 @@ def test_pages_are_listed_by_purpose():
     assert "\nContainers\n  docker " in shown
     assert re.search("^  settings +Settings$", shown, re.MULTILINE)
     assert shown.replace("\n", "").endswith(str(DOCS))
-
-
-def test_every_former_topic_has_a_page():
-    """topics.txt has the pages of all versions since 0.5, which introduced the command."""
-    topics = Path(__file__).with_name("topics.txt").read_text(encoding="utf-8").split()
-    assert {FORMER_PAGES.get(topic, topic) for topic in topics} <= PAGES
-    assert not PAGES & FORMER_PAGES.keys()
-
-
-@pytest.mark.parametrize("form", ["{}", "docs/{}.md", "{}.md#anchor"])
-def test_former_topic_prints_its_successor(form):
-    for former, page in FORMER_PAGES.items():
-        result = invoke("docs", form.format(former), "--markdown")
-        assert result.stdout == (DOCS / f"{page}.md").read_text(encoding="utf-8")
-        assert f"`hearsay docs {page}`" in result.stderr
 
 
 def test_pages_for_developers_are_printed_but_not_searched():
