@@ -126,8 +126,6 @@ def test_plan_shows_equal_hardware_in_json_only(planned):
         {
             "cpu_hz": 1e9,
             "local_step_air_s": 0.064,
-            "local_round_air_s": 0.064,
-            "local_round_j": pytest.approx(6.4e-3),
             "local_step_j": pytest.approx(6.4e-3),
             "tx_power_dbm": 0.0,
             "budget_j": "Infinity",
