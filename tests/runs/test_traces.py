@@ -11,12 +11,12 @@ from coordinator.launch.resources.memory import require_memory_for_trace
 from coordinator.network.network import lay_out
 from coordinator.network.traces.measured import measured_of
 from coordinator.network.traces.text.names import numbering
-from coordinator.results.folder.trace_record import keep_trace_record, with_stored_trace
+from coordinator.results.folder.trace_record import keep_trace_record
 from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from hearsay.planning.plan import make_plan
 from protocol.errors import BadInput
-from protocol.experiment.files.toml_file import dump, load, with_values
+from protocol.experiment.files.toml_file import load
 from protocol.link.channel import frame_layout
 from protocol.wire.node_calls import Description
 from tests.support.rehearsal import rehearse
@@ -92,15 +92,9 @@ def test_heights_count_for_the_path_loss(tmp_path, text):
     assert heard(run, 2) == [[0, 1]] * 2 + [[]] * 2
 
 
-def test_a_run_of_release_0_5_continues_without_heights(tmp_path):
-    text = "device,x,y,z\n0,0,0,120\n1,5,0,0\n2,0,40,0\n"
-    experiment = traced(tmp_path, "positions", text)
+def test_heights_count_for_distances(tmp_path):
+    experiment = traced(tmp_path, "positions", "device,x,y,z\n0,0,0,120\n1,5,0,0\n2,0,40,0\n")
     assert lay_out(experiment).graph.edges[0, 1]["distance_m"] == pytest.approx(np.hypot(5, 120))
-    stored = tmp_path / "stored"
-    stored.mkdir()
-    record = {"sha256": sha256(text.encode()).hexdigest(), "devices": ["0", "1", "2"], "reader": 2}
-    (stored / "trace.json").write_text(json.dumps(record))
-    assert lay_out(traced(stored, "positions", text)).graph.edges[0, 1]["distance_m"] == 5
 
 
 @pytest.mark.parametrize(
@@ -198,36 +192,25 @@ def test_plan_prices_the_retransmissions_of_later_rounds(tmp_path, monkeypatch, 
     assert plan.theory is None
 
 
-@pytest.mark.parametrize(
-    ("text", "names"),
-    [
-        ("0 110 50 60 150 50\n0 140 70 60 140 110\n", ["110", "140"]),
-        ("time;vehicle_id;vehicle_x;vehicle_y\n0;a;0;0\n1;a;9;0\n60;b;0;0\n", ["a", "b"]),
-        ("date,id,x,y\n45322,a,0,0\n45322,b,0,0\n45382,a,9,0\n", ["a", "b"]),
-    ],
-    ids=["bonnmotion", "sumo", "excel"],
-)
-def test_a_run_of_release_0_3_continues_with_its_reading(tmp_path, capsys, text, names):
+def store_record(folder, text, **fields):
+    (folder / "trace.json").write_text(json.dumps({"sha256": sha256(text.encode()).hexdigest(), **fields}))
+
+
+@pytest.mark.parametrize(("reader", "warns"), [({}, True), ({"reader": 2}, True), ({"reader": 3}, False)])
+def test_a_resumed_run_says_if_it_began_with_other_readers(tmp_path, capsys, reader, warns):
+    text = "device,x,y,z\n0,0,0,120\n1,5,0,0\n2,0,40,0\n"
+    store_record(tmp_path, text, devices=["0", "1", "2"], **reader)
+    keep_trace_record(tmp_path, measured_of(traced(tmp_path, "positions", text)))
+    assert ("remaining rounds use today's reading" in capsys.readouterr().err) is warns
+
+
+def test_a_run_whose_devices_were_read_differently_is_not_resumed(tmp_path):
+    """Release 0.3 took the second column of a BonnMotion file for the names of devices."""
+    text = "0 110 50 60 150 50\n0 140 70 60 140 110\n"
+    store_record(tmp_path, text, devices=["110", "140"])
     experiment = traced(tmp_path, "positions", text, devices=2, rounds=2, graph={"range_m": 30})
-    table = "t,id,x,y\n" + (text if text[0] == "0" else text.partition("\n")[2]).replace(";", ",")
-    table = table.replace(" 150 50", "").replace(" 140 110", "").replace(" ", ",")
-    for folder in (tmp_path / "new", tmp_path / "old"):
-        folder.mkdir()
-        (folder / "measured.txt").write_text(text)
-        (folder / "experiment.toml").write_text(
-            dump(with_values(experiment, {"trace.positions": "measured.txt"}))
-        )
-        if folder.name == "old":
-            record = {"sha256": sha256(text.encode()).hexdigest(), "devices": names}
-            (folder / "trace.json").write_text(json.dumps(record))
-        else:
-            keep_trace_record(folder, measured_of(experiment))
-    new, old = (measured_of(with_stored_trace(experiment, tmp_path / name)) for name in ("new", "old"))
-    assert new.replay == measured_of(experiment).replay != old.replay
-    keep_trace_record(tmp_path / "old", old)
-    assert "began with Hearsay 0.3" in capsys.readouterr().err
-    as_table = traced(tmp_path, "positions", table, devices=2, rounds=2, trace={"date_format": "seconds"})
-    assert old.replay == measured_of(as_table).replay
+    with pytest.raises(BadInput, match=r"lists other devices .* start a new run"):
+        keep_trace_record(tmp_path, measured_of(experiment))
 
 
 @pytest.mark.processes
