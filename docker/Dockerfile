@@ -53,11 +53,12 @@ FROM packages AS packages-node
 # Empty: pip's default index, whose torch is built for CUDA.
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 # The version is that of constraints.txt, or of the local wheel.
+# The next step installs its dependencies, since the index of torch has only some of their versions.
 # hadolint ignore=DL3013
 RUN --mount=type=bind,from=wheels,target=/wheels \
     if ls /wheels/torch-*.whl >/dev/null 2>&1; \
     then pip install --no-index --find-links /wheels --no-deps torch; \
-    else pip install ${TORCH_INDEX:+"--index-url=$TORCH_INDEX"} --constraint constraints.txt torch; fi
+    else pip install ${TORCH_INDEX:+"--index-url=$TORCH_INDEX"} --constraint constraints.txt --no-deps torch; fi
 # Further extras, separated by commas, such as pretrained.
 ARG EXTRAS=""
 RUN --mount=type=bind,from=wheels,target=/wheels \
