@@ -557,7 +557,7 @@ def control_socket(
     socket.set(zmq.LINGER, round(LINGER_WALL_S * 1000))
     socket.set(zmq.ROUTER_HANDOVER, 1)  # a device that reconnects replaces its old connection
     socket.set(zmq.MAXMSGSIZE, MAX_PART_BYTES)
-    socket.set(zmq.BACKLOG, 100 + num_devices)  # all may connect at once
+    socket.set(zmq.BACKLOG, 100 + 2 * num_devices)  # all may open both of their connections at once
     try:
         is_remote = not is_local(bind.removeprefix("tcp://").rpartition(":")[0].strip("[]"))
         with protected(socket, MAX_UNREAD_BYTES, keys, num_peers=num_devices, is_remote=is_remote):

@@ -671,6 +671,8 @@ class Control:
         except FileNotFoundError as error:
             raise Leave("the coordinator is unreachable, and the run folder was deleted") from error
         self._reports = []
+        # Only a Rejoin delivers the outbox, so one is due even if the lifeline has never been connected.
+        self._was_away = True
         if is_there:
             self._replace_lost_connection()
             self._outbox.release()

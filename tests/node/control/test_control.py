@@ -453,6 +453,33 @@ def test_reports_are_sent_again_if_only_their_connection_ends(coordinator, joine
     assert not joined.absent
 
 
+@pytest.mark.parametrize("sees_run_folder", [False, True])
+def test_no_report_is_lost_if_the_lifeline_is_late(
+    context, coordinator, terminated, monkeypatch, tmp_path, sees_run_folder
+):
+    """After a lost SYN, the lifeline may connect for the first time when the rounds have begun."""
+    (tmp_path / EXPERIMENT).touch()
+    here = {"run_dir": str(tmp_path), "folder_id": folder_id(tmp_path)}
+    reports = [make_report(3, round_) for round_ in range(2)]
+    sockets = []
+    monkeypatch.setattr("node.control.control._connect", lambda one, _: sockets.append(one))
+    with Control.open(context, coordinator.url, terminated) as control:
+        dealer, lifeline = sockets
+        dealer.connect(coordinator.url)
+        join(coordinator, control, WELCOME)
+        control.begin(WELCOME.model_copy(update=here if sees_run_folder else {}), make_ready(3))
+        control.report(lambda: reports[0], b"zero", is_urgent=True)
+        lifeline.connect(coordinator.url)
+        assert until(lambda: not control.absent)
+        control.report(lambda: reports[1], b"one", is_urgent=True)
+        assert coordinator.receive()[0].kind == "rejoin"
+        if sees_run_folder:
+            expected = [(3, pack(reports[0]), b"zero"), (3, pack(reports[1]), b"one")]
+            assert list(take_unsent(tmp_path)) == expected
+        else:
+            assert coordinator.receive() == (reports[0], [b"zero", pack(reports[1]), b"one"])
+
+
 def test_rejoin_is_repeated_until_a_connection_lasts(coordinator, joined):
     """A coordinator may die before it has answered, and a device that has finished sends nothing else."""
     coordinator.router.set(zmq.ROUTER_HANDOVER, 1)
