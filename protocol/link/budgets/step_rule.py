@@ -80,8 +80,8 @@ class StepRule:
         """Return the joules beyond expected costs that local steps must leave, or the last rounds are cut."""
         margin_j = 2 * max(self._worst_j(max_energy_j) - self.exchange_j.mean, 0.0)
         # Stragglers spend their remainders in the last rounds. A device that could not pay for the longer
-        # wait would miss the final average. The other rule keeps the results of earlier releases.
-        return margin_j + self._worst_j(0.0) * self.experiment.training.is_fitted
+        # wait would miss the final average.
+        return margin_j + self._worst_j(0.0)
 
     def num_committed_exchanges(self, round_: int) -> int:
         """Return in how many exchanges, from a round to the end of its epoch, others depend on a device."""

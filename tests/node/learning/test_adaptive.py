@@ -76,7 +76,7 @@ def decided(it, device, budget_j, budget_s):
         rounds = max(ROUNDS - 1 - k, 1)
         a_j, s_s, w_s = (reserve(seen, rounds) for seen in (seen_j, seen_s, waited_s))
         idle_s = reserve(seen_s, 1) + reserve(waited_s, 1)
-        kept_j = 2 * max(max_energy_j + IDLE_W * idle_s - np.mean(seen_j), 0)
+        kept_j = 2 * max(max_energy_j + IDLE_W * idle_s - np.mean(seen_j), 0) + IDLE_W * idle_s
         by_joules = ((left_j - a_j - kept_j) / rounds - a_j) / e_j
         by_seconds = ((left_s - s_s - w_s) / rounds - s_s) / t_s
         total_j = report.cost.compute_j + report.cost.idle_j + radio_j(report)
@@ -95,7 +95,7 @@ def decided(it, device, budget_j, budget_s):
 BUDGETS = {
     "joules": ([0.3, 0.5, 0.4, 0.6], [np.inf] * 4),
     "seconds": ([np.inf] * 4, [5.0, 5.5, 6.0, 7.0]),
-    "both": ([0.3, 0.5, 0.4, 0.6], [5.0, 5.5, 6.0, 7.0]),
+    "both": ([0.31, 0.5, 0.4, 0.6], [5.0, 5.5, 6.0, 7.0]),
 }
 
 

@@ -14,7 +14,6 @@ from node.learning.task import Task
 from node.learning.training import Trainer
 from node.planner import Planner
 from protocol.experiment.sections.learning import Training
-from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet
 from protocol.theory.fitted import FITTED_ROUNDS
 from tests.support.builders import make_cost_estimate
@@ -111,14 +110,6 @@ def test_rounds_allow_for_the_reserve_of_many_retransmissions():
     radio = {"fading": "rayleigh", "arq": "selective_repeat", "max_attempts": 8}
     run = rehearse(fitted(radio=radio))
     assert all(reports[0].cost.compute_air_s > 0.01 for reports in run.reports.values())
-
-
-def test_devices_keep_the_energy_for_one_more_wait():
-    """Without it, a straggler's longer last round can cost a device the final average."""
-    experiment = fitted(device={"idle_power_w": 0.05})
-    exchange_j, waiting_air_s, exchange_air_s = map(RunningMean, (1.0, 0.3, 0.1))
-    rule = StepRule(experiment, fleet(experiment)[0], exchange_j, waiting_air_s, exchange_air_s)
-    assert rule.margin_j(max_energy_j=0.5) == pytest.approx(0.05 * 0.4)
 
 
 @pytest.mark.parametrize(("others_s", "stays"), [(1.0, True), (9.0, False)])

@@ -29,6 +29,18 @@ def test_reserve_margin_by_hand(max_energy_j, kept_j):
     assert rule_of(TREE).margin_j(max_energy_j) == kept_j
 
 
+@pytest.mark.parametrize("step_rule", ["bound", "fitted"])
+def test_devices_keep_the_energy_for_one_more_wait(step_rule):
+    """Without it, a straggler's longer last round can cost a device the final average."""
+    training = {"local_steps": "adaptive", "step_rule": step_rule}
+    experiment = Experiment(
+        training=training, aggregation=TREE, budget={"joules": 100}, device={"idle_power_w": 0.05}
+    )
+    exchange_j, waiting_air_s, exchange_air_s = map(RunningMean, (1.0, 0.3, 0.1))
+    rule = StepRule(experiment, fleet(experiment)[0], exchange_j, waiting_air_s, exchange_air_s)
+    assert rule.margin_j(max_energy_j=0.5) == pytest.approx(0.05 * 0.4)
+
+
 def test_committed_exchanges():
     """A device is committed until its epoch or the run ends."""
     assert list(map(rule_of(TREE).num_committed_exchanges, range(10))) == [4, 3, 2, 1, 4, 3, 2, 1, 2, 1]
