@@ -16,6 +16,7 @@ from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 
+from protocol.components.moved_modules import has_moved, import_moved
 from protocol.host.bundled import IS_CHECKOUT, PACKAGES
 from protocol.host.custom_files import custom_files
 
@@ -49,19 +50,25 @@ def imported_files(file: Path) -> dict[str, Path]:
 
 def _imports(root: Path, file: Path) -> Iterator[tuple[Path, Sequence[str]]]:
     """Yield folder and dotted name of all that the import statements of a file may take from the user."""
+    here = file.relative_to(root).parts
+    for level, module in _imported_names(file):
+        if level:
+            yield root, [*here[:-level], *module]
+        elif folder := _folder_of(module, root):
+            yield folder, module
+
+
+def _imported_names(file: Path) -> Iterator[tuple[int, Sequence[str]]]:
+    """Yield the number of leading dots and the dotted name of all that a file imports."""
     try:
         tree = ast.parse(file.read_bytes())
     except (OSError, SyntaxError, ValueError):  # importing it says what is wrong
         return
-    here = file.relative_to(root).parts
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
             start, level = getattr(node, "module", None) or "", getattr(node, "level", 0)
-            for module in (f"{start}.{alias.name}".lstrip(".").split(".") for alias in node.names):
-                if level:
-                    yield root, [*here[:-level], *module]
-                elif folder := _folder_of(module, root):
-                    yield folder, module
+            for alias in node.names:
+                yield level, f"{start}.{alias.name}".lstrip(".").split(".")
 
 
 def _folder_of(module: Sequence[str], folder: Path) -> Path | None:
@@ -114,6 +121,8 @@ def _import(
     level: int = 0,
 ) -> ModuleType:
     """Carry out an import statement in a user's file; folders: where the user's modules lie."""
+    if not level and any(has_moved(f"{name}.{one}") for one in fromlist or ()):
+        return import_moved(name, fromlist)
     module = [*name.split("."), *(fromlist or ())]
     top = module[0]
     # Checked again, because the file may have extended `sys.path`.
@@ -126,7 +135,8 @@ class _Loader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         file, root = Path(self.path), Path(sys.modules[self.name.partition(".")[0]].__path__[0])
         custom_files[self.path] = file.read_bytes()
-        if folders := {name[0]: folder for folder, name in _imports(root, file)}:
+        folders = {name[0]: folder for folder, name in _imports(root, file)}
+        if folders or any(has_moved(".".join(name)) for _, name in _imported_names(file)):
             vars(module)["__builtins__"] = vars(builtins) | {"__import__": partial(_import, folders)}
         super().exec_module(module)
 

@@ -22,6 +22,7 @@ from threading import RLock
 from types import ModuleType
 
 from protocol.components.imports import import_file, imported_files
+from protocol.components.moved_modules import current_name
 from protocol.components.objects import ARGUMENTS, SUFFIX, Header, is_object, load_object, read_header
 from protocol.errors import BadInput, HearsayError, nearest
 from protocol.host.bundled import PACKAGES
@@ -49,13 +50,14 @@ def find_custom(name: str, folder: Path, key: str) -> str:
     path = path_of_module(module)
     if (folder / path).is_file():
         return f"{(folder / path).resolve()}:{function}"
+    module = current_name(module)  # a stored run may name a class of Hearsay by its former module
     try:
         installed = not module.endswith(_FILES) and find_spec(module) is not None
     except (ImportError, ValueError):
         installed = False
     if not installed:
         raise BadInput(f"{key} = {name}: there is no file {folder / path}, and no installed module {module}")
-    return name
+    return f"{module}:{function}"
 
 
 def path_of_module(module: str) -> str:

@@ -1,15 +1,13 @@
 """The former names of modules that have moved.
 
-Stored runs contain them: in the pickles and hashes of objects, and in the imports of copied components.
+Stored runs contain them: in the pickles and hashes of objects, in the settings that name a component,
+and in the imports of copied components. Only the loaders of components translate them.
 """
 
-import sys
 from collections.abc import Mapping, Sequence
-from functools import partial
+from contextlib import suppress
 from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
-from importlib.machinery import ModuleSpec
-from importlib.util import find_spec
+from pkgutil import resolve_name
 from types import ModuleType
 
 MOVED = {
@@ -32,6 +30,9 @@ MOVED = {
     "node.learning.far_rows": "node.workloads.far_rows",
     "node.learning.images": "node.workloads.images",
     "node.learning.language": "node.workloads.language",
+    "node.learning.model.flat_model.build": "node.workloads.models.build.build",
+    "node.learning.model.model_file.average_": "node.workloads.models.loading.average_",
+    "node.learning.model.model_file.load_model_": "node.workloads.models.loading.load_model_",
     "node.learning.model.networks": "node.workloads.models.networks",
     "node.learning.model.resnet": "node.workloads.models.resnet",
     "node.learning.model.tabular": "node.workloads.models.tabular",
@@ -53,19 +54,18 @@ MOVED = {
     "protocol.host.own_objects": "protocol.components.objects",
     "protocol.topology.own": "protocol.topology.custom",
 }
-"""First name of a module or package -> its current name. The longest match counts."""
-MOVED_FUNCTIONS = {
-    "node.learning.model.flat_model.build": "node.workloads.models.build",
-    "node.learning.model.model_file.average_": "node.workloads.models.loading",
-    "node.learning.model.model_file.load_model_": "node.workloads.models.loading",
-}
-"""Function that has left a module which still exists -> its current module."""
+"""First name of a module, package or function -> its current name. The longest match counts."""
 _FORMER = {current: former for former, current in MOVED.items()}
 
 
-def current_module(name: str) -> str:
-    """Return the current name of a module that a pickle refers to."""
+def current_name(name: str) -> str:
+    """Return the current dotted name of a module, or of something in a module."""
     return _replace_prefix(name, MOVED)
+
+
+def has_moved(name: str) -> bool:
+    """Say whether a dotted name is a former one."""
+    return current_name(name) != name
 
 
 def former_module(name: str) -> str:
@@ -73,44 +73,15 @@ def former_module(name: str) -> str:
     return _replace_prefix(name, _FORMER)
 
 
-def keep_former_imports(package: str) -> None:
-    """Let import statements find the modules that have left a package under their former names."""
-    sys.meta_path.insert(0, _FormerNames(package))
-
-
-def keep_former_functions(module: str) -> None:
-    """Let a module still offer the functions that have left it, which it imports only on request."""
-
-    def find(name: str) -> object:
-        if current := MOVED_FUNCTIONS.get(f"{module}.{name}"):
-            return getattr(import_module(current), name)
-        raise AttributeError(f"module {module!r} has no attribute {name!r}")
-
-    vars(sys.modules[module])["__getattr__"] = find
-
-
-class _FormerNames(MetaPathFinder, Loader):
-    """An import hook that resolves a module's former name to the moved module, without loading it twice."""
-
-    def __init__(self, package: str) -> None:
-        self._prefix = f"{package}."
-
-    def find_spec(
-        self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        if not fullname.startswith(self._prefix):
-            return None
-        current = current_module(fullname)
-        if current == fullname or not (spec := find_spec(current)):
-            return None
-        return ModuleSpec(fullname, self, is_package=spec.submodule_search_locations is not None)
-
-    def exec_module(self, module: ModuleType) -> None:
-        current = import_module(current_module(module.__name__))
-        vars(module)["__getattr__"] = partial(getattr, current)  # another thread may already have this object
-        # A package keeps its former name, since its modules may have moved to different places.
-        if "__path__" not in vars(module):
-            sys.modules[module.__name__] = current
+def import_moved(module: str, names: Sequence[str]) -> ModuleType:
+    """Return the module for `from module import names`. Its names may have moved to different places."""
+    if "*" in names:
+        return import_module(current_name(module))
+    stand_in = ModuleType(module)
+    for name in names:
+        with suppress(AttributeError):  # the import statement then reports the missing name
+            setattr(stand_in, name, resolve_name(current_name(f"{module}.{name}")))
+    return stand_in
 
 
 def _replace_prefix(name: str, replacements: Mapping[str, str]) -> str:

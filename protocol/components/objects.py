@@ -12,14 +12,16 @@ import pickle
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from importlib import import_module
 from io import BytesIO
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import IO, Any, NoReturn
 from weakref import WeakSet, WeakValueDictionary
 
 from pydantic import BaseModel, ConfigDict
 
-from protocol.components.moved_modules import current_module
+from protocol.components.moved_modules import current_name, has_moved
 from protocol.components.public_classes import FIRST_MODULES
 from protocol.errors import BadInput
 from protocol.host.custom_files import custom_files
@@ -185,8 +187,13 @@ class _StoredObject:
 
 class _Unpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:  # noqa: ANN401
-        is_public = FIRST_MODULES.get(name.partition(".")[0]) == module
-        found = super().find_class("hearsay" if is_public else current_module(module), name)
+        if FIRST_MODULES.get(name.partition(".")[0]) == module:
+            module = "hearsay"
+        if has_moved(f"{module}.{name}"):
+            return resolve_name(current_name(f"{module}.{name}"))
+        if module.startswith("cloudpickle") and name == "subimport":  # restores a reference to a module
+            return lambda imported: import_module(current_name(imported))
+        found = super().find_class(module, name)
 
         def fill_class(skeleton: type, state: object) -> object:
             loaded_classes.add(skeleton)

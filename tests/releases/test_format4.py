@@ -1,6 +1,7 @@
 """Scripts, sites, policies and Python objects of release 0.4 open, report, predict and resume."""
 
 import runpy
+import shutil
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -10,6 +11,7 @@ import pandas as pd
 import pytest
 
 import hearsay
+from protocol.components.imports import import_file
 from protocol.components.objects import PYTHON, load_object
 from tests.support.stored_study import (
     assert_reports_as_written,
@@ -54,10 +56,11 @@ def test_object_loads_after_its_base_class_has_moved(monkeypatch):
     assert isinstance(create(), hearsay.Task)
 
 
-def test_copies_of_shipped_components_still_import():
+def test_copies_of_shipped_components_still_import(tmp_path):
     """Run folders of `hearsay reproduce` have them, and they name internal modules."""
-    assert runpy.run_path(STORED / "copied/format_only.py")["reward"]("1+2", "3", "3") == 1
-    assert runpy.run_path(STORED / "copied/plain_alternatives.py")["multi_head"]().layers
+    copied = shutil.copytree(STORED / "copied", tmp_path / "copied")
+    assert import_file(copied / "format_only.py").reward("1+2", "3", "3") == 1
+    assert import_file(copied / "plain_alternatives.py").multi_head().layers
 
 
 @pytest.mark.processes

@@ -1,8 +1,7 @@
 """Stored objects and components still load, and objects keep their hash, although modules have moved."""
 
-import sys
 from importlib import import_module
-from importlib.util import find_spec
+from pkgutil import resolve_name
 
 import pytest
 
@@ -10,19 +9,33 @@ import hearsay
 from hearsay import language
 from hearsay.objects.identity import identity
 from hearsay.planning.plan import Plan
-from protocol.components.moved_modules import MOVED, MOVED_FUNCTIONS, current_module, former_module
+from node.learning import source
+from node.workloads.data import datasets
+from node.workloads.language import rewards
+from node.workloads.models.build import build
+from protocol.components.imports import import_file
+from protocol.components.loader import find_custom, load
+from protocol.components.moved_modules import MOVED, current_name, former_module
 from protocol.components.objects import load_object, read_header
 from tests.support import ROOT
 
 
-def test_object_that_names_a_former_module_loads(tmp_path):
+@pytest.mark.parametrize(
+    ("pickled", "expected"),
+    [
+        (b"ccoordinator.sweep.points.intervals\nestimate\n.", hearsay.estimate),
+        (b"cnode.learning.model.flat_model\nbuild\n.", build),
+        (b"ccloudpickle.cloudpickle\nsubimport\n(Vnode.learning.language.rewards\ntR.", rewards),
+    ],
+    ids=["moved module", "moved function", "reference to a module"],
+)
+def test_object_that_names_a_former_module_loads(tmp_path, pickled, expected):
     stored = next(ROOT.glob("tests/releases/stored/format4/objects/run/task-*.object"))
     header = read_header(stored).model_copy(update={"python": "", "is_instance": True})
-    pickled = b"ccoordinator.sweep.points.intervals\nestimate\n."
     file = tmp_path / "estimate.object"
     file.write_bytes(header.model_dump_json().encode() + b"\n" + pickled)
     _, create = load_object(file)
-    assert create() is hearsay.estimate
+    assert create() is expected
 
 
 def test_hash_of_moved_names_is_that_of_the_release():
@@ -31,58 +44,44 @@ def test_hash_of_moved_names_is_that_of_the_release():
 
 @pytest.mark.parametrize("former", MOVED)
 def test_former_name_leads_to_an_existing_module_and_back(former):
-    assert find_spec(current_module(former))
-    assert former_module(current_module(former)) == former
+    assert resolve_name(current_name(former))
+    assert former_module(current_name(former)) == former
 
 
 def test_hash_of_the_language_models_is_that_of_the_release():
     assert identity([getattr(language, name) for name in language.__all__]) == "33b39a17e354"
 
 
+def component(folder, source):
+    (folder / "copy.py").write_text(source)
+    return import_file(folder / "copy.py")
+
+
 @pytest.mark.parametrize(
-    "former",
+    ("statement", "expected"),
     [
-        "node.learning.language.deepseek",
-        "node.learning.data.source",
-        "node.learning.model.vit",
-        "node.learning.tables.store",
-        "node.learning.tasks",
+        ("from node.learning.language.rewards import last_number as found", language.last_number),
+        ("from node.learning.language.rewards import *; found = last_number", language.last_number),
+        ("from node.learning.language import rewards as found", rewards),
+        ("from node.learning.data import source, datasets as found", datasets),
+        ("from node.learning.data import datasets, source as found", source),
+        ("from node.learning.model.flat_model import FlatModel, build as found", build),
     ],
 )
-def test_former_import_gives_the_current_module(former):
-    module = import_module(former)
-    assert module is import_module(current_module(former))
-    assert module.__name__ == module.__spec__.name == current_module(former)
+def test_copied_component_imports_from_a_former_module(tmp_path, statement, expected):
+    assert component(tmp_path, statement).found is expected
 
 
-@pytest.mark.parametrize("former", MOVED_FUNCTIONS)
-def test_former_module_still_offers_its_function(former):
-    module, _, name = former.rpartition(".")
-    assert getattr(import_module(module), name).__module__ == MOVED_FUNCTIONS[former]
-    assert not hasattr(import_module(module), "nothing")
+def test_name_that_never_existed_is_missing(tmp_path):
+    with pytest.raises(ImportError, match="cannot import name 'nothing'"):
+        component(tmp_path, "from node.learning.language import nothing")
 
 
-def test_former_package_has_modules_that_moved_elsewhere():
-    scope = {}
-    exec("from node.learning.data import datasets, source", scope)  # noqa: S102
-    assert scope["datasets"].__name__ == "node.workloads.data.datasets"
-    assert scope["source"].__name__ == "node.learning.source"
+def test_setting_that_names_a_former_module_loads(tmp_path):
+    name = find_custom("node.learning.language.rewards:last_number", tmp_path, "task.reward")
+    assert load("task.reward", name) is language.last_number
 
 
-def test_module_that_a_second_thread_gets_during_the_import_has_all_names(monkeypatch):
-    former = "node.learning.language.rewards"
-    seen = []
-
-    def import_current(name):
-        seen.append(sys.modules.get(former))
-        return import_module(name)
-
-    monkeypatch.delitem(sys.modules, former, raising=False)
-    monkeypatch.setattr("protocol.components.moved_modules.import_module", import_current)
-    import_module(former)
-    assert seen[-1].last_number is language.last_number
-
-
-def test_module_that_never_existed_is_missing_under_the_imported_name():
-    with pytest.raises(ModuleNotFoundError, match=r"node\.learning\.language\.nothing"):
-        import_module("node.learning.language.nothing")
+def test_programs_cannot_import_a_former_module():
+    with pytest.raises(ModuleNotFoundError):
+        import_module("node.learning.language")

@@ -21,7 +21,6 @@ from node.learning.model.frozen import Frozen
 from node.learning.model.modes import begin_training_
 from node.learning.model.roles import Roles, find_roles, is_variance, named_tensors
 from protocol.components.loader import short
-from protocol.components.moved_modules import keep_former_functions
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model
 
@@ -324,6 +323,3 @@ def initialise_(module: nn.Module, generator: torch.Generator) -> None:
             nn.init.ones_(layer.weight)
         else:
             assert not list(layer.parameters(recurse=False)), f"no initialiser for {layer}"
-
-
-keep_former_functions(__name__)

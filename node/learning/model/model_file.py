@@ -10,7 +10,6 @@ from safetensors.torch import save_file
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.own_scaling import own_scaling_in
 from node.learning.model.roles import named_tensors
-from protocol.components.moved_modules import keep_former_functions
 from protocol.host.storage.run_files import NOT_SHARED
 from protocol.stored.personalised import PERSONALISED
 
@@ -38,6 +37,3 @@ def save_model(
     if model.frozen.hash and not model.saves_frozen:
         metadata[FROZEN_HASH] = model.frozen.hash
     save_file(state, file, metadata=metadata)
-
-
-keep_former_functions(__name__)
