@@ -3,7 +3,7 @@
 The names come from the current sections, so a new setting is covered without a change to this file.
 """
 
-import json
+import tomllib
 from pathlib import Path
 
 import numpy as np
@@ -19,10 +19,11 @@ from protocol.experiment.files.custom_options import options_of
 from protocol.experiment.files.toml_file import dump, load
 from tests.support.rehearsal import rehearse
 
-RELEASES = Path(__file__).parents[1] / "releases"
-RELEASE_0_2 = "1f7124b"
-RELEASE_0_5 = "c4a4a6d9"
-WITH_FIRST_BUDGET_COMPONENT = ("harvest_joules", "capacity_joules", "options")
+STORED = Path(__file__).parents[1] / "releases/stored"
+RELEASE_0_2 = STORED / "format2/run/experiment.toml"
+RELEASE_0_5 = STORED / "format5/buckets/run/experiment.toml"
+"""The file of a run lists all settings of its release."""
+WITH_FIRST_BUDGET_COMPONENT = ("harvest_joules", "capacity_joules")
 NEEDS = {
     "budget.harvest_joules": ["budget.joules=1"],
     "radio.transceiver": ["radio.kind=analog"],
@@ -35,10 +36,11 @@ class Called(BaseException):
 
 
 def settings_after(release, section):
-    recorded = {line.split()[1] for line in json.loads((RELEASES / f"{release}.json").read_text())}
+    earlier = {"options", *tomllib.loads(release.read_text()).get(section, {})}
+    if section == "budget":
+        earlier.update(WITH_FIRST_BUDGET_COMPONENT)
     names = Experiment.model_fields[section].annotation.model_fields
-    recorded |= {f"budget.{name}" for name in WITH_FIRST_BUDGET_COMPONENT}
-    return [name for name in names if f"{section}.{name}" not in recorded]
+    return [name for name in names if name not in earlier]
 
 
 def stored_with(folder, key, parameters, options, *, as_overrides=False):

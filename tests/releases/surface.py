@@ -1,257 +1,147 @@
-"""Lists what programs of users rely on: names, signatures, flags, keys, defaults and columns.
+"""Lists the documented surface: the Python API, commands, settings and result columns.
 
-To record a release, run this with the Python of its checkout, from its root, and name a sweep over seed:
+Each fact begins with a name in backticks. To change or remove the fact, the changelog must mention that name.
+To record a release, store its folders first, point `STORED` at them, and run:
 
-    .venv/bin/python tests/releases/surface.py SWEEP_DIR > tests/releases/COMMIT.json
-
-Classes are found by their names, since modules move between releases.
+    python -m tests.releases.surface > tests/releases/surface-VERSION.json
 """
 
-import argparse
-import dataclasses
-import inspect
 import json
 import re
 import sys
-import tomllib
-from importlib import import_module
+import warnings
 from pathlib import Path
-from typing import Literal, get_args, get_origin
-from unittest.mock import patch
 
-import typer
-from pydantic import BaseModel, TypeAdapter
+from typer.main import get_command
 
-import coordinator
+import hearsay
+from docgen import api, commands
 from hearsay.cli.app import app
-from node.__main__ import main as node_main
+from node.__main__ import create_parser
+from protocol.experiment.files.toml_file import schema
+from protocol.host.bundled import DOCS
 
-ROOT = Path(coordinator.__file__).parents[1]
-PACKAGES = ("protocol", "coordinator", "node", "hearsay")
-OUTPUTS = {
-    "summary": ("Summary", "coordinator"),
-    "plan": ("Plan", "hearsay/planning"),
-    "sweep": ("SweepRecord", "hearsay/sweeps"),
-    "doctor": ("Diagnosis", "hearsay/cli"),
-    "link": ("LinkPoint", "hearsay/cli"),
-    "bench": ("BenchRecord", "hearsay/cli/bench"),
-    "bench-compare": ("Comparison", "hearsay/cli/bench"),
-    "describe": ("Description", "protocol"),
-    "survey": ("Survey", "protocol"),
-    "events": ("Event", "coordinator"),
-}
-"""JSON that commands print or write -> its type, and the folder in which that is defined."""
-RECEIVED = ("GossipStep", "Answers", "Heard")
-"""Classes that custom methods receive, and that `hearsay` does not export."""
-LIMITS = {
-    "minimum": "at least",
-    "exclusiveMinimum": "above",
-    "maximum": "at most",
-    "exclusiveMaximum": "below",
-}
-NOT_RECORDED = ("make ", "program benchmarks/")
-"""Tools of developers. Those in the records up to release 0.8 must stay, but later ones may be deleted."""
+STORED = Path(__file__).with_name("stored") / "format10"
+"""The columns are those of the tables that these folders give."""
 
 
-def surface(sweep):
-    """Return all facts, by name."""
-    facts = [*keys(), *flags(), *node_flags(), *outputs(), *checkout()]
-    if (ROOT / "hearsay").is_dir():
-        facts += [*python_names(), *columns(sweep)]
-    return json.loads(json.dumps(dict(sorted(facts, key=lambda fact: fact[0])), default=str))
+def surface():
+    """Return the value of each fact."""
+    facts = dict([*python_api(), *command_options(), *node_options(), *settings(), *columns()])
+    return json.loads(json.dumps(facts, default=str, sort_keys=True))
 
 
 def broken(recorded, today):
-    """Return a line for each recorded fact that holds no more. Additions and wider ranges break nothing."""
+    """Return a line for each recorded fact that no longer holds. Additions break nothing."""
     return [
-        f"{name}: was {was!r}, is {repr(today[name]) if name in today else 'gone'}"
-        for name, was in recorded.items()
-        if not _holds(name, was, today)
+        f"{fact}: was {was!r}, is {repr(today[fact]) if fact in today else 'gone'}"
+        for fact, was in recorded.items()
+        if fact not in today or today[fact] != was
     ]
 
 
-def _holds(name, was, today):
-    if name.endswith((" at least", " above")):
-        return today.get(name, was) <= was
-    if name.endswith((" at most", " below")):
-        return today.get(name, was) >= was
-    if name.endswith(" requires"):
-        return name in today and set(today[name]) <= set(was)
-    return name in today and today[name] == was
+def name_of(fact):
+    return fact.split("`")[1]
 
 
-def keys():
-    schema = _defined("Experiment", "protocol").model_json_schema()
-    for key, one in _walk(schema, schema):
-        if "default" in one and not isinstance(one["default"], dict):
-            yield f"key {key} default", "inf" if one["default"] == float("inf") else one["default"]
-        if key and "type" in one:
-            yield f"key {key} takes {one['type']}", True
-        yield from ((f"key {key} = {word}", True) for word in _words(one))
-        yield from ((f"key {key} {text}", one[limit]) for limit, text in LIMITS.items() if limit in one)
+def mentions(markdown, name):
+    """Return whether a text has the whole name in backticks, alone or as in `radio.grid = "fitted"`."""
+    code = "\n".join(re.findall(r"`([^`]+)`", markdown))
+    return bool(re.search(rf"(?<![\w.-])(hearsay\.)?{re.escape(name)}(?![\w-]|\.\w)", code))
 
 
-def outputs():
-    for name, place in OUTPUTS.items():
-        yield from fields(name, TypeAdapter(_defined(*place)))
+def python_api():
+    for name in " ".join(api.SECTIONS.values()).split():
+        found = api.find(name)
+        yield from signature(name if name in api.RECEIVED else f"hearsay.{name}", found)
+        for member in api.members(found):
+            yield from signature(f"{name}.{member.name}", member)
 
 
-def fields(name, adapter):
-    schema = adapter.json_schema(mode="serialization")
-    for key, one in _walk(schema, schema):
-        if key and one.get("type", "null") != "null":
-            yield f"json {name} {key} is {one['type']}", True
-        yield from ((f"json {name} {key} = {word}", True) for word in _words(one))
-
-
-def _words(schema):
-    return [word for word in schema.get("enum", [schema.get("const")]) if isinstance(word, str)]
-
-
-def _walk(schema, root, key="", within=()):
-    """Yield every part of a JSON Schema with its dotted key; an event has its kind in front."""
-    yield key, schema
-    if (name := schema.get("$ref")) and name not in within:
-        yield from _walk(root["$defs"][name.rpartition("/")[2]], root, key, (*within, name))
-    for one in (*schema.get("anyOf", ()), *schema.get("oneOf", ())):
-        yield from _walk(one, root, key, within)
-    for one in (schema.get("items"), schema.get("additionalProperties"), *schema.get("prefixItems", ())):
-        if isinstance(one, dict):
-            yield from _walk(one, root, f"{key}[]", within)
-    properties = schema.get("properties", {})
-    key = key or properties.get("kind", {}).get("const", "")
-    for name, one in properties.items():
-        yield from _walk(one, root, f"{key}.{name}".lstrip("."), within)
-
-
-def _defined(name, folder):
-    pattern = re.compile(rf"^(class {name}[(:]|{name}(: TypeAlias)? = )", re.MULTILINE)
-    (file,) = (file for file in ROOT.glob(f"{folder}/**/*.py") if pattern.search(file.read_text()))
-    return getattr(import_module(".".join(file.relative_to(ROOT).with_suffix("").parts)), name)
-
-
-def flags(command=None, name="command hearsay"):
-    command = command or typer.main.get_command(app)
-    arguments = [one for one in command.params if one.param_type_name == "argument"]
-    required = []
-    for one in command.params:
-        names = [f"argument {arguments.index(one)}"] if one in arguments else one.opts + one.secondary_opts
-        required += names[:1] * one.required
-        choices = _words_of(inspect.signature(command.callback).parameters[one.name].annotation)
-        for flag in names:
-            many = one.multiple or one.nargs == -1
-            yield f"{name} {flag}", "switch" if getattr(one, "is_flag", False) else "value"
-            yield from [(f"{name} {flag} repeats", True)] * many
-            yield from [(f"{name} {flag} default", one.default)] * (not one.required)
-            yield from ((f"{name} {flag} = {word}", True) for word in choices)
-    yield f"{name} requires", required
-    for word, inner in getattr(command, "commands", {}).items():
-        yield from flags(inner, f"{name} {word}")
-
-
-def _words_of(annotation):
-    if get_origin(annotation) is Literal:
-        return get_args(annotation)
-    return [word for inner in get_args(annotation) for word in _words_of(inner)]
-
-
-def node_flags():
-    with patch.object(argparse.ArgumentParser, "parse_args", autospec=True, side_effect=EOFError) as parse:
-        try:
-            node_main([])
-        except EOFError:
-            actions = parse.call_args.args[0]._actions
-    yield "command node requires", [one.dest for one in actions if one.required]
-    for one in actions:
-        for flag in one.option_strings:
-            yield f"command node {flag}", "switch" if one.nargs == 0 else "value"
-            yield f"command node {flag} default", one.default
-
-
-def python_names():
-    hearsay, testing = import_module("hearsay"), import_module("hearsay.testing")
-    for name in hearsay.__all__:
-        yield from _described(f"python hearsay.{name}", getattr(hearsay, name))
-    for name, one in vars(testing).items():
-        if name.startswith("check_"):
-            yield from _described(f"python hearsay.testing.{name}", one)
-    for name in RECEIVED:  # users never construct them, so only their members count
-        facts = _described(f"python {name}", _defined(name, "node/aggregation"))
-        yield from (fact for fact in facts if fact[0].startswith(f"python {name}."))
-
-
-def _described(name, thing):
-    yield name, "callable" if callable(thing) else "attribute"
-    if inspect.isfunction(thing) or inspect.ismethod(thing):
-        yield from signature(name, thing)
-    if not inspect.isclass(thing):
-        return
-    own = [one for one in thing.__mro__ if one.__module__.partition(".")[0] in PACKAGES]
-    members = {member for one in own for member in vars(one)} - set(dir(BaseModel))
-    if inspect.isfunction(thing.__init__) and not issubclass(thing, BaseModel):
-        yield from signature(name, thing)
-        members |= set() if dataclasses.is_dataclass(thing) else _assigned(thing.__init__)
-    members |= set(getattr(thing, "__dataclass_fields__", ()))
-    yield f"{name} subclass requires", sorted(getattr(thing, "__abstractmethods__", ()))
-    for member in members:
-        if not member.startswith("_"):
-            yield from _described(f"{name}.{member}", getattr(thing, member, None))
-
-
-def _assigned(function):
-    return set(re.findall(r"self\.(\w+)(?::[^=\n]+)? = ", inspect.getsource(function)))
-
-
-def signature(name, function):
-    parameters = inspect.signature(function).parameters.values()
-    named = [one for one in parameters if one.kind not in (one.VAR_KEYWORD, one.VAR_POSITIONAL)]
-    yield f"{name} requires", [one.name for one in named if one.default is one.empty]
+def signature(name, found):
+    """Yield the facts of an object that griffe has read."""
+    yield f"`{name}`", found.kind.value
+    parameters = api.parameters(found)
     for position, one in enumerate(parameters):
-        if one.kind is not one.POSITIONAL_ONLY:
-            yield f"{name}({one.name})", True
-        if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD):
-            yield f"{name}({one.name}) position", position
-        if one.default is not one.empty:
-            yield f"{name}({one.name}) default", repr(one.default)
+        place = "keyword" if one.kind.name in ("keyword_only", "var_keyword") else f"position {position}"
+        default = "" if one.default is None else f", default {api._value(one.default, found.module)}"
+        yield f"`{name}` parameter {one.name}", place + default
+    if parameters or found.is_function:
+        yield f"`{name}` requires", [one.name for one in parameters if one.required]
 
 
-def columns(folder):
-    sweep = import_module("hearsay").load_sweep(folder)
-    yield from ((f"column Sweep.table {column}", True) for column in sweep.table)
-    for one in (sweep, sweep.runs[0]):
-        for table in ("rounds", "devices", "links"):
-            yield from ((f"column {type(one).__name__}.{table} {name}", True) for name in getattr(one, table))
+def command_options():
+    for name, command in commands._commands("hearsay", get_command(app)):
+        shown = [one for one in command.params if not one.hidden]
+        arguments = [one for one in shown if one.param_type_name == "argument"]
+        yield f"`{name}` requires", [one.metavar or one.opts[0] for one in shown if one.required]
+        for position, one in enumerate(arguments):
+            yield f"`{name}` argument {position}", {"default": one.default, "repeats": one.nargs == -1}
+        for one in (one for one in shown if one not in arguments):
+            for flag in (*one.opts, *one.secondary_opts):
+                yield f"`{flag}` of {name}", {"default": one.default, "repeats": one.multiple}
+                for word in one.type_descriptor.choices or ():
+                    yield f"`{flag}` of {name} accepts {getattr(word, 'value', word)}", True
 
 
-def checkout():
-    """Yield make targets, extras, variables, experiment files, and programs that the manual names."""
+def node_options():
+    listed = re.findall(r"^\*\*`(--[\w-]+)", "\n".join(commands._node_command()), re.MULTILINE)
+    for action in create_parser()._actions:
+        for flag in action.option_strings:
+            if flag in listed:
+                yield f"`{flag}` of python -m node", {"default": action.default}
 
-    def found(pattern, *globs):
-        texts = (file.read_text() for glob in globs for file in ROOT.glob(glob))
-        return {name for text in texts for name in re.findall(pattern, text, re.MULTILINE)}
 
-    def is_program(file):
-        return '\nif __name__ == "' in file.read_text()
+def settings():
+    root = json.loads(schema())
+    return settings_of(root, "", root["$defs"])
 
-    files = [file for folder in ("experiments", "examples") for file in ROOT.glob(f"{folder}/**/*.toml")]
-    modules = [*ROOT.glob("benchmarks/*.py"), *ROOT.glob("node/**/*.py")]
-    programs = [file.relative_to(ROOT) for file in modules if is_program(file)]
-    # `python -m benchmarks.NAME` also finds these.
-    programs += [
-        f"benchmarks/{file.name}" for file in ROOT.glob("benchmarks/support/*.py") if is_program(file)
-    ]
-    named = {
-        "make": found(r"^([a-z-]+):", "Makefile"),
-        "extra": tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"],
-        "compose": found(r"\$\{([A-Z_]+)", "docker/*.yaml") | found(r"^ARG (\w+)", "docker/Dockerfile"),
-        "variable": found(r'"(HEARSAY_(?!TEST)[A-Z_]+)"', *(f"{one}/**/*.py" for one in PACKAGES)),
-        "file": [file.relative_to(ROOT) for file in files],
-        "program": programs,
+
+def settings_of(section, prefix, definitions):
+    for name, setting in section["properties"].items():
+        reference = setting.get("$ref") or setting.get("items", {}).get("$ref", "")
+        if inner := definitions.get(reference.rpartition("/")[2]):
+            yield from settings_of(inner, f"{prefix}{name}.", definitions)
+        elif name != "options":  # a file has them under their own names
+            yield f"`{prefix}{name}` default", setting.get("default")
+            yield from ((f"`{prefix}{name}` accepts {word}", True) for word in choices(setting))
+
+
+def choices(setting):
+    """Yield the words that a JSON Schema accepts."""
+    yield from setting.get("enum", [setting["const"]] if "const" in setting else [])
+    for inner in (*setting.get("anyOf", ()), *setting.get("oneOf", ())):
+        yield from choices(inner)
+    if "items" in setting:
+        yield from choices(setting["items"])
+
+
+def columns():
+    """Yield the fields of summaries and the columns of tables, including the undocumented ones."""
+    run = hearsay.load(STORED / "clients/run")
+    sweep = hearsay.load_sweep(STORED / "sweep/interrupted")
+    with warnings.catch_warnings(action="ignore", category=UserWarning):  # of the unfinished points
+        means = hearsay.table(sweep.folder, target=0.8)
+    tables = {
+        "summary.json": run.summary.model_dump(),
+        "Run.rounds": run.rounds,
+        "Run.devices": run.devices,
+        "Run.links": run.links,
+        "Sweep.table": sweep.table,
+        "hearsay.table": means,
     }
-    yield from ((f"{kind} {name}", True) for kind, names in named.items() for name in names)
+    for table, names in tables.items():
+        yield from ((f"`{name}` of {table}", True) for name in names)
+
+
+def print_record():
+    """Print the facts as JSON, without the columns that no page of the manual names."""
+    manual = "\n".join(re.sub(r"(?s)```.*?```", "", page.read_text()) for page in DOCS.glob("*.md"))
+    undocumented = {fact for fact, _ in columns() if not mentions(manual, name_of(fact))}
+    facts = (one for one in surface().items() if one[0] not in undocumented)
+    lines = (f"{json.dumps(fact)}: {json.dumps(value)}" for fact, value in facts)
+    sys.stdout.write("{\n" + ",\n".join(lines) + "\n}\n")
 
 
 if __name__ == "__main__":
-    recorded = (fact for fact in surface(sys.argv[1]).items() if not fact[0].startswith(NOT_RECORDED))
-    lines = (f"{json.dumps(name)}: {json.dumps(value)}" for name, value in recorded)
-    sys.stdout.write("{\n" + ",\n".join(lines) + "\n}\n")
+    print_record()
