@@ -89,7 +89,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=50, help="rounds per part and repeat (default: 50)")
     parser.add_argument("--repeats", type=int, default=3, help="interleaved repeats (default: 3)")
     parser.add_argument(
-        "--raw", "--bare", action="store_true", help="also time the same bytes over gloo and copied in memory"
+        "--raw", action="store_true", help="also time the same bytes over gloo and copied in memory"
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     args = parser.parse_args()
