@@ -110,9 +110,8 @@ class Download:
             size = len(frame.payload) if is_whole else int.from_bytes(frame.payload[:8].tobytes(), "little")
             if size != model.num_bytes:
                 raise RunError(f"a neighbour's model has {size:,} bytes, and this one {model.num_bytes:,}")
-            if is_whole:  # earlier releases send any model like this
-                for bucket in range(model.num_buckets):
-                    model.write_(bucket, frame.payload[bucket * model.size_of(0) :][: model.size_of(bucket)])
+            if is_whole:
+                model.write_(0, frame.payload)
                 return True
             self._offers[header.sender] = header
             if chosen is None or chosen.sender == header.sender:
