@@ -1,5 +1,6 @@
 """Ordinary mistakes of users who know PyTorch, torchrun and Flower get one line with the right remedy."""
 
+import re
 import shlex
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,8 +25,6 @@ COMMAND_LINES = {
     "run experiment.toml --model cnn": "use --set model.kind=cnn",
     "plan experiment.toml --num-clients 4": "use --set devices=4",
     "render slurm experiment.toml --epochs 3": "--set rounds=3 or --set training.local_epochs=3",
-    "run experiment.toml --device cuda": "--set resources.gpus=all",
-    "run --config experiment.toml": "without an option",
     "run experiment.toml rounds=5": "--set rounds=5",
     "run experiment.toml --set rounds 5": "write --set rounds=5",
     "run experiment.toml --set model.hidden=[8, 8]": "quote a value",
@@ -45,15 +44,11 @@ COMMAND_LINES = {
     "launch experiment.toml --set model.kind=a.py --nodes 3": "use --set devices=3",
     "launch experiment.toml --lr 3 -- python train.py": "-- python train.py --lr",
     "run rounds=3": "a setting needs --set",
-    "--set rounds=3 run experiment.toml": "options must follow the command",
     "resume runs/first --set seed=1": "a run keeps its settings",
     "link --fading awgn": "did you mean 'none'?",
     "bench latency --quick python train.py": "hearsay bench latency --quick -- python train.py",
     "bench latency --processor cuda": "did you mean 'gpu'?",
     "launch --nproc_per_node=4 train.py": "use --set devices=4",
-    "sweep experiment.toml --seeds 3": "seed=1:3",
-    "train experiment.toml": "use hearsay run experiment.toml",
-    "train.py": LAUNCH,
 }
 OVERRIDES = {
     "device=cuda": "resources.gpus",
@@ -86,19 +81,6 @@ OVERRIDES = {
     "training.clip_norm=None": "leave the setting out",
 }
 FILES = {
-    "devices: 4": "write name = value",
-    "rounds = 5;": "leave out the last character",
-    "// comment": "comments begin with #",
-    "training.clip_norm = None  # off": "leave the line out",
-    "training.learning_rate = .01": "as in 0.01",
-    "training.momentum = 0,9": "decimal point",
-    "model.hidden = (64, 64)": "square brackets",
-    "model.kind = net:build": 'model.kind = "net:build"',
-    "radio.bandwidth_hz = 20 MHz": "the number alone",
-    'data.file = "C:\\Users\\table.csv"': "single quotes",
-    "name = \u201cfirst\u201d": "straight quotes",
-    "rounds = 3\nrounds = 4": "remove one of the two lines",
-    "[data]\n[model]\n[data]": "section exists already",
     "[radio]\nmethod = 'fedavg'": "'method', outside of any section",
     "[train]\nlocal_steps = 2": "did you mean 'training'?",
     "[[graph]]\nkind = 'ring'": "write [graph]",
@@ -141,18 +123,53 @@ def test_files(text):
     assert FILES[text] in refusal("plan", "experiment.toml")
 
 
-def test_unclosed_list_is_not_taken_for_a_repeated_setting():
-    Path("experiment.toml").write_text("model.hidden = [8,\nrounds = 3\n")
-    assert "already" not in refusal("plan", "experiment.toml")
+@pytest.mark.parametrize(
+    "line",
+    [
+        "devices: 4",
+        "rounds = 5;",
+        "// comment",
+        "training.clip_norm = None  # off",
+        "training.learning_rate = .01",
+        "training.momentum = 0,9",
+        "model.hidden = (64, 64)",
+        "model.kind = net:build",
+        "radio.symmetric = True",
+        "radio.bandwidth_hz = 20 MHz",
+        'data.file = "C:\\Users\\table.csv"',
+        "name = \u201cfirst\u201d",
+        "seed = 4",
+    ],
+)
+def test_syntax_error_names_its_place(line):
+    Path("experiment.toml").write_text(f"seed = 3\n{line}\n", encoding="utf-8")
+    message = refusal("plan", "experiment.toml")
+    assert re.fullmatch(r"hearsay: experiment.toml: not TOML: .+ \(at line 2, column \d+\)", message)
 
 
 @pytest.mark.parametrize(
     ("line", "shown"),
-    [("run", "Example: hearsay run"), ("run experiment.toml --outt x", "--out"), ("run x --out", "--out")],
+    [
+        ("run", "Missing argument 'FILE'. Example: hearsay run"),
+        ("run experiment.toml --outt x", "Possible options: --out"),
+        ("run x --out", "'--out' requires an argument"),
+        ("run experiment.toml -o first", "run --help"),
+        ("serve --port x", "Invalid value for '--port'"),
+        ("rnu experiment.toml", "Did you mean 'run'?"),
+        ("train experiment.toml", "No such command 'train'"),
+        ("--set rounds=3 run experiment.toml", "No such option: --set"),
+        ("render compse", "Did you mean 'compose'?"),
+        ("bench --quick", "bench --help"),
+    ],
 )
-def test_other_errors_come_from_the_parser(line, shown):
-    done = invoke(*line.split())
-    assert (done.exit_code, shown in done.stderr) == (2, True)
+def test_errors_of_the_parser_take_one_line(line, shown):
+    assert shown in refusal(*line.split())
+
+
+@pytest.mark.parametrize("words", [[], ["bench"]])
+def test_group_without_arguments_prints_its_help(words):
+    done = invoke(*words)
+    assert ("Usage:" in done.stdout, done.stderr) == (True, "")
 
 
 def test_folder_stands_for_its_experiment():

@@ -1,4 +1,4 @@
-"""The command, option or setting that a refusal suggests is itself accepted."""
+"""The command or setting that a refusal suggests is itself accepted."""
 
 import re
 import shlex
@@ -9,7 +9,6 @@ import pytest
 from typer.main import get_command
 
 from hearsay.cli.app import app
-from hearsay.cli.unknown_commands import COMMANDS
 from protocol.experiment.files.fields import all_fields
 from protocol.experiment.files.suggestions import settings_meant
 from protocol.experiment.files.toml_file import load
@@ -33,35 +32,18 @@ OPTIONS = [
     (RUN, "--power 10", "--set radio.tx_power_dbm=10"),
     (RUN, "--tx-power-dbm 0.1", "--set radio.tx_power_dbm=0.1"),
     (RUN, "-np 4", "--set devices=4"),
-    (RUN, "-o first", "--out first"),
-    (RUN, "--output first", "--out first"),
-    (RUN, "--stream", "--live"),
     (RUN, "snr=5 lr=0.1", "--set radio.snr_db=5 --set training.learning_rate=0.1"),
-    ("plan experiment.toml", "-v", "--details"),
     ("plan experiment.toml", "--num-rounds 3", "--set rounds=3"),
     ("sweep experiment.toml", "--snr 0,5", "radio.snr_db=0,5"),
     ("sweep experiment.toml", "--channel awgn,rayleigh", "radio.fading=none,rayleigh"),
     ("sweep experiment.toml", "--strategy FedAvg,dpsgd", "method=fedavg,dpsgd"),
     ("init", "--clients 4", "--set devices=4"),
-    ("init", "--template script", "--example script"),
-    ("resume runs/first", "--epochs 3", "--rounds 3"),
-    ("plot runs", "-o a.pdf", "--out a.pdf"),
-    ("link", "--snr 5", "--snr-db 5"),
-    ("link", "--channel awgn", "--fading none"),
-    ("bench latency", "--nodes 4", "--devices 4"),
-    ("bench latency", "--gpus 2", "--processor gpu"),
+    ("link", "--snr 5", "--set radio.snr_db=5"),
+    ("link", "--channel awgn", "--set radio.fading=none"),
+    ("bench latency experiment.toml", "--nodes 4", "--set devices=4"),
 ]
 LINES = {
-    "bench --json A B": "bench compare --json A B",
-    "bench runs/a runs/b": "bench compare runs/a runs/b",
-    "bench --json experiment.toml": "bench latency --json experiment.toml",
-    "bench --devices 4": "bench latency --devices 4",
-    "bench --nodes 4 --quick": "bench latency --devices 4 --quick",
-    "bench --quick latency --nodes=4": "bench latency --quick --devices 4",
-    "render experiment.toml -o compose.yaml": "render compose experiment.toml --out compose.yaml",
-    "bench --gpu experiment.toml": "bench latency --processor gpu experiment.toml",
     f"{RUN} --set rounds=3 --compare fedavg": "sweep experiment.toml method=dpsgd,fedavg --set rounds=3",
-    "render k8s": "render kubernetes experiment.toml",
     f"{RUN} --compare FedAvg": "sweep experiment.toml method=dpsgd,fedavg",
     "launch experiment.toml --compare fedavg -- python a.py": "sweep experiment.toml method=dpsgd,fedavg -- "
     "python a.py",
@@ -96,9 +78,6 @@ def accept():
 
     def parse(line):
         command, words = root, shlex.split(line)
-        if words[0] == "docs" or words[-1] in ("--help", "--version"):
-            assert invoke(*words).exit_code == 0
-            return
         while hasattr(command, "commands"):
             command = command.commands[words.pop(0)]
         overrides = command.make_context(command.name, list(words)).params.get("overrides")
@@ -128,14 +107,6 @@ def test_options(accept, command, typed, meant):
 def test_whole_lines(accept, line):
     assert refusal(line).endswith(f"use hearsay {LINES[line]}")
     accept(LINES[line])
-
-
-@pytest.mark.parametrize("word", [words.split()[0] for words in COMMANDS])
-def test_commands(accept, word):
-    suggested = re.findall(r"hearsay (.+?)(?:[,;] |$)", refusal(word))
-    assert suggested
-    for line in suggested:
-        accept(line)
 
 
 @pytest.mark.parametrize("typed", SETTINGS)
@@ -174,7 +145,7 @@ def test_top_k_comes_with_its_step(name):
         (f"{RUN} --power 0.1", "--set radio.tx_power_dbm=20 (the unit is dBm, and 0.1 W is 20 dBm)"),
         (f"{RUN} --set radio.tx_power=0.001", "radio.tx_power_dbm = 0? ("),
         ("sweep experiment.toml --power 0.01,1", "use radio.tx_power_dbm=10,30 ("),
-        ("link --power 0.2", "--tx-power-dbm 23.01 ("),
+        ("link --power 0.2", "--set radio.tx_power_dbm=23.01 ("),
     ],
 )
 def test_watts_are_converted(line, remedy):

@@ -166,20 +166,6 @@ def test_all_incompatible_settings_are_listed():
         )
 
 
-def test_missing_quotes(write):
-    message = fault(write("seed = 3\n[data]\nkind = digits  # real images"))
-    assert message.endswith('line 3: text needs quotes: kind = "digits"')
-
-
-@pytest.mark.parametrize(
-    ("word", "lower"), [("True", "true"), ("False", "false"), ("Inf", "inf"), ("NaN", "nan")]
-)
-def test_words_in_upper_case(write, word, lower):
-    assert fault(write(f"[radio]\nsymmetric = {word}")).endswith(
-        f"line 2: needs lower case: symmetric = {lower}"
-    )
-
-
 def test_files_in_overrides_are_relative_to_working_directory(write, tmp_path, monkeypatch):
     (tmp_path / "elsewhere").mkdir()
     monkeypatch.chdir(tmp_path / "elsewhere")

@@ -109,7 +109,7 @@ def test_own_profile_is_part_of_a_run_by_content(loaded, tmp_path):
     ("text", "error"),
     [
         ("", "has no settings"),
-        ("based_on = ble", "text needs quotes"),
+        ("based_on = ble", "not TOML: Invalid value"),
         ("based_on = 'bl'", "did you mean 'ble'"),
         ("rounds = 3", "a profile has title"),
         ("[radio]\nprofile = 'ble'", "write based_on"),
