@@ -6,7 +6,6 @@ and local packages are listed, since a build sees only the files that are copied
 
 import os
 import re
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,6 +18,7 @@ from packaging.utils import canonicalize_name
 from protocol.errors import BadInput
 from protocol.host.notes import note
 from protocol.host.storage.files import require_small
+from protocol.host.storage.text_file import decode_text
 from protocol.host.storage.user_folders import expand_home
 
 REQUIREMENTS = "requirements.txt"
@@ -164,11 +164,7 @@ def _logical_lines(file: Path) -> Iterator[tuple[int, str]]:
     """Yield number and text of the lines, without comments and with continuations joined, as pip does."""
     require_small(file, "name a list of packages")
     try:
-        data = file.read_bytes()
-        # `pip freeze > requirements.txt` writes UTF-16 in PowerShell.
-        text = data.decode(
-            "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig", "replace"
-        )
+        text, _ = decode_text(file.read_bytes(), str(file))
     except OSError as error:
         raise BadInput(f"{file}: cannot be read ({error.strerror}); correct its name") from error
     begun = ""

@@ -21,6 +21,7 @@ from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import DECODING_VERSION
 from protocol.host.storage.files import require_small
+from protocol.host.storage.text_file import decode_text
 
 MAX_SCHEMA_BYTES = 2**30
 """A schema of `MAX_COLUMNS` columns is smaller."""
@@ -71,11 +72,9 @@ def read_dictionary(file: Path) -> Dictionary:
 def _read_json(file: Path, where: str, remedy: str) -> Any:  # noqa: ANN401  # as json.loads
     require_small(file, remedy, MAX_SCHEMA_BYTES)
     try:
-        return json.loads(file.read_bytes(), object_pairs_hook=_without_repeats)
+        return json.loads(decode_text(file.read_bytes(), where)[0], object_pairs_hook=_without_repeats)
     except OSError as error:
         raise BadInput(f"{where}: cannot be read ({error.strerror}); {remedy}") from error
-    except UnicodeDecodeError as error:
-        raise BadInput(f"{where}: is not valid JSON, since it is not UTF-8; save it as that") from error
     except (ValueError, RecursionError) as error:
         raise BadInput(f"{where}: is not valid JSON ({error}); correct that, or {remedy}") from error
 

@@ -130,7 +130,7 @@ def test_unreadable_file(tmp_path, write):
     assert "cannot be read" in message
     assert "No such file or directory" in message
     assert "Is a directory" in fault(str(tmp_path))
-    assert "line 1 is not UTF-8" in fault(write(b"0 1 \xff\n"))
+    assert "is not text in UTF-8" in fault(write(b"0 1 \x81\n"))
 
 
 def test_matrix_of_single_device(write):

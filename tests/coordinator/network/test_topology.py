@@ -336,7 +336,7 @@ def test_folder_as_edges_file(tmp_path):
     assert "cannot be read (Is a directory)" in fault(Graph(kind="edges", file=str(tmp_path)), 4)
 
 
-def test_edges_file_that_is_not_utf8(tmp_path):
-    file = write(tmp_path, b"0 1\n\xff\xfe\n")
+def test_edges_file_that_is_not_text(tmp_path):
+    file = write(tmp_path, b"0 1\n\x81\xfe\n")
     message = fault(Graph(kind="edges", file=file), 4)
-    assert message == f"graph.file = {file}: line 2 is not UTF-8; save the file as UTF-8"
+    assert message.startswith(f"graph.file = {file}: is not text in UTF-8")

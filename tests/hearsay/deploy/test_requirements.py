@@ -16,7 +16,7 @@ def read(tmp_path):
     return read
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
 def test_packages_and_options_stay(read, encoding):
     lines = [
         "--extra-index-url https://wheels.invalid/simple",

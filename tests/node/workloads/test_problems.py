@@ -58,7 +58,7 @@ def test_groups_of_a_test_file_are_compared(tmp_path):
     [
         (b"\n", "is empty"),
         (b'{"prompt": "a"}\n{"prompt"', "line 2: is not valid JSON"),
-        (b'{"prompt": "\xe9"}', "line 1: is not valid JSON"),
+        (b'{"prompt": "\x81"}', "is not text in UTF-8"),
         (b'[{"prompt": "a"}]', "is not a JSON object"),
         (b'{"text": "a"}', "has no prompt"),
         (b'{"prompt": [{"role": "user"}]}', "give text"),

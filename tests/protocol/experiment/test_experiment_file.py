@@ -257,7 +257,7 @@ def test_unreadable_files(tmp_path, write):
         == f"{tmp_path}/nowhere.toml: cannot be read (No such file or directory)"
     )
     assert "is a folder without experiment.toml" in fault(tmp_path)
-    assert "line 1 is not UTF-8" in fault(write(b"\xff"))
+    assert "is not text in UTF-8" in fault(write(b"\x81"))
 
 
 @pytest.mark.parametrize(

@@ -14,6 +14,7 @@ from node.workloads.data.reader import Array, Found
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
 from protocol.host.progress import report_progress
+from protocol.host.storage.text_file import decode_text
 
 FEMNIST_SHAPE = (1, 28, 28)
 TWEET_FIELDS = 5
@@ -72,7 +73,7 @@ def read_leaf(place: Path) -> tuple[Array, Array, Array]:
 def _users(file: Path) -> Iterator[tuple[str, Array, Array]]:
     """Yield name, samples and labels of each user with samples."""
     try:
-        content = json.loads(file.read_bytes())
+        content = json.loads(decode_text(file.read_bytes(), str(file))[0])
     except (OSError, ValueError, RecursionError) as error:
         raise BadInput(f"{file}: cannot be read as JSON ({error})") from error
     users = content.get("user_data") if isinstance(content, dict) else None

@@ -15,6 +15,7 @@ from node.workloads.language.problems import Problem, pack
 from protocol.data.labels import LabelKind
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
+from protocol.host.storage.text_file import decode_text
 
 PROMPT_KEYS = ("prompt", "question", "problem")
 SOLUTION_KEYS = ("solution", "completion")
@@ -65,16 +66,17 @@ def _read(file: str, group: str, *, is_test: bool = False) -> tuple[ProblemReade
 
 def _records(file: str) -> Iterator[tuple[str, dict[str, Item]]]:
     try:
-        lines = Path(file).read_bytes().splitlines()  # a text would be split at U+2028, too
+        text, _ = decode_text(Path(file).read_bytes(), file)
     except OSError as error:
         raise BadInput(f"{file}: cannot be read ({error.strerror}); name a file of JSON Lines") from error
-    expected = 'expected {"prompt": "...", "answer": "..."} in UTF-8 on each line'
-    for number, line in enumerate(lines, 1):
+    expected = 'expected {"prompt": "...", "answer": "..."} on each line'
+    for number, line in enumerate(text.split("\n"), 1):  # splitlines would split at U+2028, too
         where = f"{file}, line {number}"
         if not line.strip():
             continue
         try:
-            record = json.loads(line.decode("utf-8-sig"), parse_float=str, parse_int=str)  # 2.50 stays so
+            # Files that were joined have a byte-order mark each. Numbers such as 2.50 keep their spelling.
+            record = json.loads(line.removeprefix("\ufeff"), parse_float=str, parse_int=str)
         except (ValueError, RecursionError) as error:
             raise BadInput(f"{where}: is not valid JSON; {expected}") from error
         if not isinstance(record, dict):

@@ -8,7 +8,9 @@ import openpyxl
 import pandas as pd
 import pytest
 
+from node.workloads.tables.table import read_table
 from protocol.errors import BadInput
+from protocol.experiment.sections.learning import Data
 from protocol.host.progress import on_progress
 from tests.support.tables import column_of, read
 
@@ -294,3 +296,11 @@ def test_each_column_gives_heartbeats(tmp_path, monkeypatch):
     with on_progress(lambda: signs.append(1)):
         read(tmp_path / "t.npz", {"x": np.eye(4, 30), "y": [0, 1, 0, 1]})
     assert len(signs) >= 4 * 30  # converted, parsed, counted, encoded
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_only_windows_1252_gets_a_note(file, encoding):
+    file.write_text("größe,b,label\n" + BODY, encoding=encoding)
+    table = read_table(str(file), Data(kind="table", file=str(file)), numeric_labels=False)
+    assert [column.name for column in table.values] == ["größe", "b"]
+    assert any("read as Windows-1252" in note for note in table.notes) == (encoding == "cp1252")
