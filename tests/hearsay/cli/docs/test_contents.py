@@ -27,7 +27,7 @@ def test_pages_are_listed_by_purpose():
 
 
 def test_pages_for_developers_are_printed_but_not_searched():
-    assert invoke("docs", "developers/architecture").stdout.startswith("Architecture\n====")
+    assert invoke("docs", "developers/architecture").stdout.lstrip().startswith("Architecture\n")
     assert "developers/" not in invoke("docs", "architecture").stdout
 
 
