@@ -5,7 +5,6 @@ import shutil
 import warnings
 from pathlib import Path
 
-import numpy as np
 import pandas as pd
 import pytest
 import torch
@@ -13,7 +12,13 @@ from safetensors.torch import load_file
 
 import hearsay
 from tests.support.preloaded import TRANSFORMERS
-from tests.support.runs import contents, events, parameters
+from tests.support.runs import contents, events
+from tests.support.stored_study import (
+    MODEL_TOLERANCE,
+    assert_resumed,
+    copy_study,
+    read_json,
+)
 
 NAMES = ("table", "two-bits", "server", "privacy", "lora")
 LIBRARIES = {"privacy": "opacus", "lora": TRANSFORMERS}
@@ -22,14 +27,11 @@ LIBRARIES = {"privacy": "opacus", "lora": TRANSFORMERS}
 @pytest.fixture
 def study(tmp_path):
     """Return a copy of the folders, in which runs find their tables and their pretrained model."""
-    copy = shutil.copytree(Path(__file__).with_name("stored") / "format3", tmp_path / "study")
-    for file in copy.rglob("experiment.toml"):
-        file.write_text(file.read_text().replace('"/tmp/study', f'"{copy}'))
-    return copy
+    return copy_study(Path(__file__).with_name("stored") / "format3", tmp_path)
 
 
 def written_summary(folder):
-    return json.loads((folder / "summary.json").read_text())
+    return read_json(folder / "summary.json")
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -53,20 +55,17 @@ def test_run_predicts_as_it_did(study, name, table):
     run, expected = hearsay.load(study / name / "run"), pd.read_csv(study / name / "probabilities.csv")
     with warnings.catch_warnings(action="ignore", category=UserWarning):  # of empty cells and long texts
         found = run.predict_proba(study / table)
-    pd.testing.assert_frame_equal(found, expected, check_dtype=False, atol=1e-5)
+    pd.testing.assert_frame_equal(found, expected, check_dtype=False, atol=MODEL_TOLERANCE)
 
 
 @pytest.mark.processes
 @pytest.mark.parametrize("name", NAMES)
 def test_interrupted_run_ends_as_it_did(commands, study, name):
-    folder, finished = study / name / "interrupted", study / name / "run"
-    done = commands.run("resume", folder, "--no-figure", preload=LIBRARIES.get(name, ""))
+    done = commands.run(
+        "resume", study / name / "interrupted", "--no-figure", preload=LIBRARIES.get(name, "")
+    )
     assert done.returncode == 0, done.stderr
-    assert [event["round"] for event in events(folder, "resumed")] == [2]
-    for file, values in parameters(finished).items():  # processors round differently
-        np.testing.assert_allclose(parameters(folder)[file], values, atol=1e-4)
-    for key in ("epsilon", "joules", "packets_sent"):
-        assert written_summary(folder)[key] == pytest.approx(written_summary(finished)[key])
+    assert_resumed(study / name)
 
 
 @pytest.mark.processes

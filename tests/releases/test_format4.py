@@ -6,14 +6,13 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-import numpy as np
-import pandas as pd
 import pytest
 
 import hearsay
 from protocol.components.imports import import_file
 from protocol.components.objects import PYTHON, load_object
 from tests.support.stored_study import (
+    assert_predicts,
     assert_reports_as_written,
     assert_resumed,
     assert_same_models,
@@ -41,8 +40,7 @@ def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
 )
 def test_run_predicts_as_it_did(study, name):
     x = runpy.run_path(f"{study}/objects/notebook.py")["x"] if name == "objects" else study / "site-0.csv"
-    found = hearsay.load(study / name / "run").predict_proba(x)
-    np.testing.assert_allclose(found, pd.read_csv(study / name / "probabilities.csv"), atol=1e-5)
+    assert_predicts(study / name / "run", x, study / name / "probabilities.csv")
 
 
 @pytest.mark.optional

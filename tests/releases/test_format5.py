@@ -2,8 +2,6 @@
 
 from pathlib import Path
 
-import numpy as np
-import pandas as pd
 import pytest
 
 import hearsay
@@ -11,6 +9,7 @@ from hearsay.cli.results.trained import choose_model
 from node.host.addresses import interface_of
 from tests.support.preloaded import HEARSAY
 from tests.support.stored_study import (
+    assert_predicts,
     assert_reports_as_written,
     assert_resumed,
     assert_same_models,
@@ -20,6 +19,7 @@ from tests.support.stored_study import (
 )
 
 STORED = Path(__file__).with_name("stored") / "format5"
+ROWS = STORED / "site-0.csv"
 WITH_TABLES = ("buckets", "sparseloco", "sites", "peers")
 FIRST_RUN = "first-20261231-060525-338c"
 
@@ -29,11 +29,6 @@ def study(tmp_path):
     return copy_study(STORED, tmp_path)
 
 
-def assert_predicts(folder, file):
-    found = hearsay.load(folder).predict_proba(STORED / "site-0.csv")
-    np.testing.assert_allclose(found, pd.read_csv(file).select_dtypes("number"), atol=1e-5)
-
-
 @pytest.mark.parametrize("name", [*WITH_TABLES, "group"])
 def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
     assert_reports_as_written(study, name)
@@ -41,15 +36,15 @@ def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
 
 @pytest.mark.parametrize("name", WITH_TABLES)
 def test_run_predicts_as_it_did(study, name):
-    assert_predicts(study / name / "run", study / name / "probabilities.csv")
+    assert_predicts(study / name / "run", ROWS, study / name / "probabilities.csv")
 
 
 def test_site_uses_its_last_finished_model(study):
-    assert_predicts(study / "sites/interrupted-0", study / "sites/second.csv")
+    assert_predicts(study / "sites/interrupted-0", ROWS, study / "sites/second.csv")
 
 
 def test_site_has_its_earlier_model(study):
-    assert_predicts(choose_model(study / "sites/interrupted-0", FIRST_RUN), study / "sites/first.csv")
+    assert_predicts(choose_model(study / "sites/interrupted-0", FIRST_RUN), ROWS, study / "sites/first.csv")
 
 
 def test_shards_of_a_group_merge(study):
@@ -82,7 +77,7 @@ def test_sites_resume_with_their_invitations_and_use_the_new_model(commands, stu
     folder = study / "sites"
     finish(*join(commands, folder), commands.start("resume", "interrupted", "--no-figure", cwd=folder))
     assert_resumed(folder)
-    assert_predicts(folder / "interrupted-0", folder / "probabilities.csv")
+    assert_predicts(folder / "interrupted-0", ROWS, folder / "probabilities.csv")
 
 
 @pytest.mark.long

@@ -1,18 +1,23 @@
 """Personal models, a custom transceiver and sites with a policy of release 0.6 open, predict and resume."""
 
-import json
 from pathlib import Path
 
-import numpy as np
-import pandas as pd
 import pytest
 
 import hearsay
 from tests.support.cli import invoke
 from tests.support.runs import events
-from tests.support.stored_study import assert_reports_as_written, assert_resumed, copy_study, finish
+from tests.support.stored_study import (
+    assert_predicts,
+    assert_reports_again,
+    assert_reports_as_written,
+    assert_resumed,
+    copy_study,
+    finish,
+)
 
 STORED = Path(__file__).with_name("stored") / "format6"
+ROWS = STORED / "rows.csv"
 NAMES = ("validation", "transceiver", "sites")
 
 
@@ -21,14 +26,9 @@ def study(tmp_path):
     return copy_study(STORED, tmp_path)
 
 
-def assert_predicts(folder, file, **options):
-    found = hearsay.load(folder).predict_proba(STORED / "rows.csv", **options)
-    np.testing.assert_allclose(found, pd.read_csv(file).select_dtypes("number"), atol=1e-4)
-
-
 def assert_awaits_approval(site):
     with pytest.raises(hearsay.BadInput, match="no model is approved"):
-        hearsay.load(site).predict(STORED / "rows.csv")
+        hearsay.load(site).predict(ROWS)
     assert 'adopt = "manual"' in invoke("status", site).output
 
 
@@ -39,34 +39,30 @@ def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
 
 @pytest.mark.parametrize("name", ["validation", "sites"])
 def test_log_gives_the_best_round_and_the_verdicts(study, name):
-    file = study / name / "run/summary.json"
-    written = json.loads(file.read_text())
-    file.unlink()
-    assert "Did joining help?" in invoke("report", file.parent, "--no-figure").output
-    again = json.loads(file.read_text())
-    assert again["best_round"] == written["best_round"]
-    assert again["verdicts"] == written["verdicts"]
+    assert "Did joining help?" in assert_reports_again(study / name / "run", "best_round", "verdicts")
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_common_model_predicts_as_it_did(study, name):
-    assert_predicts(study / name / "run", study / name / "probabilities.csv", common=True)
+    assert_predicts(study / name / "run", ROWS, study / name / "probabilities.csv", common=True)
 
 
 @pytest.mark.parametrize("device", [0, 1])
 def test_personal_model_predicts_as_it_did(study, device):
-    assert_predicts(study / "validation/run", study / f"validation/personal-{device}.csv", device=device)
+    assert_predicts(
+        study / "validation/run", ROWS, study / f"validation/personal-{device}.csv", device=device
+    )
 
 
 def test_site_uses_its_personal_model(study):
-    assert_predicts(study / "sites/site-1", study / "sites/personal-1.csv", device=1)
+    assert_predicts(study / "sites/site-1", ROWS, study / "sites/personal-1.csv", device=1)
 
 
 def test_held_model_is_used_only_after_approval(study):
     site = study / "sites/site-0"
     assert_awaits_approval(site)
     assert invoke("approve", site).exit_code == 0
-    assert_predicts(site, study / "sites/personal-0.csv")
+    assert_predicts(site, ROWS, study / "sites/personal-0.csv")
 
 
 @pytest.mark.processes
@@ -75,7 +71,7 @@ def test_resumed_run_returns_to_the_best_round_of_its_checkpoint(commands, study
     finish(commands.start("resume", folder / "interrupted", "--no-figure"))
     assert_resumed(folder)
     assert hearsay.load(folder / "interrupted").summary.best_round == 1
-    assert_predicts(folder / "interrupted", folder / "probabilities.csv", common=True)
+    assert_predicts(folder / "interrupted", ROWS, folder / "probabilities.csv", common=True)
     # The resumed run makes a new verdict, whose `alone` has the site's own scaling.
     assert hearsay.load(folder / "interrupted").summary.models_in_use[1] == "alone"
 
@@ -112,4 +108,4 @@ def test_site_resumes_under_its_policy_and_continues_its_record(commands, study)
     assert record.read_text() != before
     assert_awaits_approval(site)
     assert invoke("approve", site).exit_code == 0
-    assert_predicts(site, folder / "personal-0.csv")
+    assert_predicts(site, ROWS, folder / "personal-0.csv")

@@ -1,6 +1,5 @@
 """Private sites, an encoder, half-done runs, a sweep and a Compose file of release 0.7 keep working."""
 
-import json
 import runpy
 import shlex
 import shutil
@@ -19,12 +18,16 @@ from hearsay.cli.app import app
 from node.__main__ import create_parser
 from tests.support.cli import invoke
 from tests.support.fleet import NO_EXEC
-from tests.support.runs import RUN_WALL_S, contents, end_session
+from tests.support.runs import RUN_WALL_S, end_session
 from tests.support.stored_study import (
+    MODEL_TOLERANCE,
+    assert_reports_again,
     assert_reports_as_written,
-    assert_resumed,
-    assert_same_models,
+    assert_sweep_ends_as,
     copy_study,
+    read_json,
+    repeat_sweep,
+    resume,
 )
 
 STORED = Path(__file__).with_name("stored") / "format7"
@@ -37,13 +40,9 @@ def study(tmp_path):
     return copy_study(STORED, tmp_path)
 
 
-def read_json(file):
-    return json.loads(file.read_text())
-
-
 def assert_probabilities(found, name):
     expected = pd.read_csv(STORED / name / "probabilities.csv").select_dtypes("number")
-    np.testing.assert_allclose(found, expected, atol=1e-4)
+    np.testing.assert_allclose(found, expected, atol=MODEL_TOLERANCE)
 
 
 def assert_site_predicts(site):
@@ -68,9 +67,7 @@ def test_run_predicts_as_it_did(study, name):
 @pytest.mark.processes
 @pytest.mark.parametrize("name", HALF_DONE)
 def test_run_resumes_with_the_exchanges_that_were_under_way(shell, study, name):
-    code, _, stderr = shell("resume", study / name / "interrupted", "--no-figure")
-    assert code == 0, stderr
-    assert_resumed(study / name)
+    resume(shell, study / name)
 
 
 def test_site_predicts_by_the_dictionary_in_its_folder(study):
@@ -83,12 +80,7 @@ def test_site_and_coordinator_know_the_spent_epsilon(study):
     status = invoke("status", study / "sites/site-0").output
     assert "total epsilon 2.992 at delta 1e-05, in 1 private run\n" in status
     assert str(study / "sites/policy.toml") in status
-    file = study / "sites/run/summary.json"
-    written = read_json(file)
-    file.unlink()
-    assert invoke("report", file.parent, "--no-figure").exit_code == 0
-    for name in ("epsilon_per_device", "epsilon_caveats"):
-        assert read_json(file)[name] == written[name]
+    assert_reports_again(study / "sites/run", "epsilon_per_device", "epsilon_caveats")
 
 
 @pytest.mark.processes
@@ -141,18 +133,10 @@ def test_half_done_sweep_opens(study):
 
 @pytest.mark.processes
 def test_sweep_keeps_its_finished_point_and_runs_the_other(shell, study):
-    folder = study / "sweep/interrupted"
-    finished = study / "sweep/finished"
-    before = contents(folder / "points/seed=2")
-    code, _, stderr = shell(
-        "sweep", study / "sweep/experiment.toml", "seed=2:3", "--out", folder, draws=False
+    sweep = repeat_sweep(
+        shell, study / "sweep", "seed=2:3", keeps=[study / "sweep/interrupted/points/seed=2"]
     )
-    assert code == 0, stderr
-    assert contents(folder / "points/seed=2") == before
-    assert sorted(point.name for point in folder.glob("points/*")) == ["seed=2", "seed=3"]
-    assert_same_models(folder / "points/seed=3", finished / "points/seed=3")
-    scores = [point["numbers"]["score_mean"] for point in read_json(finished / "sweep.json")["points"]]
-    assert list(hearsay.load_sweep(folder).table["score_mean"]) == scores
+    assert_sweep_ends_as(sweep, study / "sweep/finished")
 
 
 def test_commands_of_the_compose_file_are_accepted():

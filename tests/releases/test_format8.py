@@ -1,6 +1,5 @@
 """A half-done tuned sweep, stopped scripts and half-done runs of release 0.8 end as they did there."""
 
-import json
 import os
 import shutil
 from pathlib import Path
@@ -12,11 +11,15 @@ import hearsay
 from tests.support.cli import invoke
 from tests.support.runs import contents
 from tests.support.stored_study import (
+    assert_reports_again,
     assert_reports_as_written,
     assert_resumed,
-    assert_same_models,
+    assert_sweep_ends_as,
     copy_study,
     finish,
+    read_json,
+    repeat_sweep,
+    resume,
 )
 
 STORED = Path(__file__).with_name("stored") / "format8"
@@ -31,28 +34,6 @@ def study(tmp_path):
     return copy_study(STORED, tmp_path)
 
 
-def read_json(file):
-    return json.loads(file.read_text())
-
-
-def assert_ends_as_in_its_release(folder):
-    """Return the resumed run, which must have the models and the costs of the uninterrupted one."""
-    assert_resumed(folder)
-    run = hearsay.load(folder / "interrupted")
-    written = read_json(folder / "run/summary.json")
-    assert run.summary.valid
-    assert len(run.rounds) == written["devices"] * written["rounds"]
-    for name in ("rounds", "score_mean", "joules", "air_s", "packets_sent", "packets_lost"):
-        assert getattr(run.summary, name) == pytest.approx(written[name]), name
-    return run
-
-
-def resume(shell, folder):
-    code, _, stderr = shell("resume", folder / "interrupted", "--no-figure")
-    assert code == 0, stderr
-    return assert_ends_as_in_its_release(folder)
-
-
 def assert_batteries(run):
     expected = pd.read_csv(STORED / "batteries/rounds.csv")
     pd.testing.assert_frame_equal(
@@ -64,12 +45,8 @@ def continue_sweep(shell, study, candidates):
     """Repeat the command of the sweep, and return the sweep; finished runs must stay as they are."""
     folder = study / "sweep/interrupted"
     finished = [folder / FINISHED_POINT, *folder.glob("tuning/points/*")]
-    before = [contents(run) for run in finished]
     axes = "training.local_steps=1,8", "seed=2:3", f"--tune={RATE}={candidates}"
-    code, _, stderr = shell("sweep", study / "sweep/experiment.toml", *axes, "--out", folder, draws=False)
-    assert code == 0, stderr
-    assert [contents(run) for run in finished] == before
-    return hearsay.load_sweep(folder)
+    return repeat_sweep(shell, study / "sweep", *axes, keeps=finished)
 
 
 @pytest.mark.parametrize("name", ["channel", "batteries", "privacy", "script"])
@@ -95,20 +72,13 @@ def test_batteries_resume_with_their_charge(shell, study):
 
 
 def test_stopped_run_knows_its_spent_epsilon(study):
-    file = study / "privacy/interrupted/summary.json"
-    written = read_json(file)
-    file.unlink()
-    assert invoke("report", file.parent, "--no-figure").exit_code == 0
-    for name in ("epsilon_per_device", "private_steps_per_device", "epsilon_caveats"):
-        assert read_json(file)[name] == written[name]
+    fields = "epsilon_per_device", "private_steps_per_device", "epsilon_caveats"
+    assert_reports_again(study / "privacy/interrupted", *fields)
 
 
 @pytest.mark.processes
 def test_private_run_resumes_with_its_noise_and_its_spent_epsilon(shell, study):
-    summary = resume(shell, study / "privacy").summary
-    written = read_json(study / "privacy/run/summary.json")
-    assert list(summary.private_steps_per_device) == written["private_steps_per_device"]
-    assert list(summary.epsilon_per_device) == pytest.approx(written["epsilon_per_device"])
+    resume(shell, study / "privacy")
 
 
 @pytest.mark.processes
@@ -121,7 +91,7 @@ def test_scripts_continue_from_their_stored_models(commands, forked_python, stud
     monkeypatch.setenv("PATH", str(Path(forked_python).parent), prepend=os.pathsep)
     folder = study / "script"
     finish(commands.start(*command.split(), "--no-figure", "--", "python", "train.py", cwd=folder))
-    assert_ends_as_in_its_release(folder)
+    assert_resumed(folder)
 
 
 @pytest.mark.processes
@@ -157,11 +127,6 @@ def test_half_done_sweep_opens_and_is_drawn_without_its_data(tmp_path):
 def test_sweep_keeps_its_finished_runs_and_its_choices(shell, study, candidates, num_tuning_runs):
     """The further candidate loses in both conditions."""
     sweep = continue_sweep(shell, study, candidates)
-    finished = study / "sweep/finished"
-    points = read_json(finished / "sweep.json")["points"]
     assert len(sweep.tuning.runs) == num_tuning_runs
     assert list(sweep.table[RATE]) == CHOSEN_RATES
-    assert list(sweep.table["score_mean"]) == [point["numbers"]["score_mean"] for point in points]
-    assert sorted(sweep.folder.glob("points/*")) == [sweep.folder / point["folder"] for point in points]
-    for point in points[1:]:
-        assert_same_models(sweep.folder / point["folder"], finished / point["folder"])
+    assert_sweep_ends_as(sweep, study / "sweep/finished")

@@ -1,29 +1,33 @@
 """A half-done sweep of variants, a loop over `peer.epochs` and a private run of 0.9 end as they did there."""
 
-import hashlib
-import json
 import os
 import re
 import shutil
 from pathlib import Path
 
-import numpy as np
 import pandas as pd
 import pytest
-import torch
 
 import hearsay
 from tests.support.cli import invoke
-from tests.support.runs import contents, events, parameters
-from tests.support.stored_study import assert_reports_as_written, copy_study, finish
+from tests.support.runs import contents, events
+from tests.support.stored_study import (
+    MODEL_TOLERANCE,
+    assert_reports_again,
+    assert_reports_as_written,
+    assert_resumed,
+    assert_same_models,
+    assert_sweep_ends_as,
+    copy_study,
+    finish,
+    repeat_sweep,
+)
 
 STORED = Path(__file__).with_name("stored") / "format9"
 RATE = "training.learning_rate"
 SWEEP = "seed=1:2", "variant=all", f"--tune={RATE}=0.3,2", "--tune-on=validation"
 CHOSEN_RATES = [0.3, 2, 0.3, 2]
 """By point. The test score would choose 0.3 for both variants."""
-WRITERS_ARITHMETIC = "a5eff82e19bdd4a2"
-"""`hash_of_arithmetic()` on the host that wrote the folders."""
 
 
 @pytest.fixture
@@ -31,44 +35,11 @@ def study(tmp_path):
     return copy_study(STORED, tmp_path)
 
 
-def read_json(file):
-    return json.loads(file.read_text())
-
-
-def hash_of_arithmetic():
-    """Return a hash that tells apart processors and versions of torch, which may round differently."""
-    x = torch.randn(64, 64, generator=torch.Generator().manual_seed(0))
-    results = [x @ x, x[:5, :4] @ x[:4, :2], x.sum(1), x.log_softmax(1), x.exp(), x.sin()]
-    digest = hashlib.sha256(f"{torch.__version__} {torch.backends.cpu.get_cpu_capability()}".encode())
-    for result in results:
-        digest.update(result.numpy().tobytes())
-    return digest.hexdigest()[:16]
-
-
-def tolerance():
-    """Return 0 on hosts that compute like the one that wrote the folders."""
-    return 0 if hash_of_arithmetic() == WRITERS_ARITHMETIC else 1e-4
-
-
-def assert_same_models(folder, finished):
-    found = parameters(folder)
-    expected = parameters(finished)
-    assert found.keys() == expected.keys() != set()
-    for file, values in expected.items():
-        np.testing.assert_allclose(found[file], values, rtol=tolerance(), atol=tolerance(), err_msg=file)
-
-
 def assert_ends_as_in_its_release(folder):
-    """Return the summary of the resumed run, which must equal the uninterrupted one in every round."""
-    run = hearsay.load(folder / "interrupted")
-    assert [event["round"] for event in events(run.folder, "resumed")] == [4]
-    assert_same_models(run.folder, folder / "run")
+    """Compare with the uninterrupted run, including the losses and scores of every round."""
+    found = assert_resumed(folder, at_round=4).rounds
     expected = hearsay.load(folder / "run").rounds.drop(columns=["wall_s", "bytes_sent"])
-    pd.testing.assert_frame_equal(run.rounds[expected.columns], expected, rtol=tolerance(), atol=tolerance())
-    written = read_json(folder / "run/summary.json")
-    for name in ("valid", "rounds", "score_mean", "joules", "air_s", "packets_sent"):
-        assert getattr(run.summary, name) == pytest.approx(written[name]), name
-    return run.summary
+    pd.testing.assert_frame_equal(found[expected.columns], expected, rtol=0, atol=MODEL_TOLERANCE)
 
 
 def assert_table_and_captions(folder, name, out):
@@ -84,19 +55,11 @@ def assert_table_and_captions(folder, name, out):
     pd.testing.assert_frame_equal(pd.read_csv(out / "table.csv")[expected.columns], expected)
 
 
-def continue_sweep(shell, study, finished, *options):
+def continue_sweep(shell, study, finished, *options, keeps=()):
     """Repeat the command of the sweep, and return the sweep, which must end as `finished` did."""
-    folder = study / "sweep/interrupted"
-    file = study / "sweep/experiment.toml"
-    code, _, stderr = shell("sweep", file, *SWEEP, *options, "--out", folder, draws=False)
-    assert code == 0, stderr
-    sweep = hearsay.load_sweep(folder)
-    points = read_json(STORED / "sweep" / finished / "sweep.json")["points"]
+    sweep = repeat_sweep(shell, study / "sweep", *SWEEP, *options, keeps=keeps)
     assert list(sweep.table[RATE]) == CHOSEN_RATES
-    assert list(sweep.table["score_mean"]) == [point["numbers"]["score_mean"] for point in points]
-    assert set(folder.glob("points/*")) == {folder / point["folder"] for point in points}
-    for point in (STORED / "sweep" / finished / "points").iterdir():
-        assert_same_models(folder / "points" / point.name, point)
+    assert_sweep_ends_as(sweep, STORED / "sweep" / finished)
     return sweep
 
 
@@ -106,12 +69,8 @@ def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
 
 
 def test_stopped_run_knows_the_epsilon_of_each_client(study):
-    file = study / "privacy/interrupted/summary.json"
-    written = read_json(file)
-    file.unlink()
-    assert invoke("report", file.parent, "--no-figure").exit_code == 0
-    for name in ("epsilon", "epsilon_per_device", "private_steps_per_device", "epsilon_caveats"):
-        assert read_json(file)[name] == written[name]
+    fields = "epsilon", "epsilon_per_device", "private_steps_per_device", "epsilon_caveats"
+    assert_reports_again(study / "privacy/interrupted", *fields)
 
 
 @pytest.mark.processes
@@ -120,10 +79,7 @@ def test_sampled_clients_resume_with_their_noise_and_their_spent_epsilon(shell, 
     folder = study / "privacy"
     code, _, stderr = shell("resume", folder / "interrupted", "--no-figure")
     assert code == 0, stderr
-    summary = assert_ends_as_in_its_release(folder)
-    written = read_json(folder / "run/summary.json")
-    assert list(summary.private_steps_per_device) == written["private_steps_per_device"]
-    assert list(summary.epsilon_per_device) == pytest.approx(written["epsilon_per_device"])
+    assert_ends_as_in_its_release(folder)
 
 
 @pytest.mark.processes
@@ -170,9 +126,7 @@ def test_sweep_ends_without_repeating_a_run_or_its_tuning(shell, tmp_path, copy)
     study = copy(STORED, tmp_path / "copy")
     folder = study / "sweep/interrupted"
     finished = [*folder.glob("points/*seed=1"), folder / "tuning/points"]
-    before = [contents(one) for one in finished]
-    sweep = continue_sweep(shell, study, "finished")
-    assert [contents(one) for one in finished] == before
+    sweep = continue_sweep(shell, study, "finished", keeps=finished)
     assert len(sweep.tuning.runs) == 12
     assert_table_and_captions(folder, "finished", tmp_path)
 
