@@ -39,6 +39,7 @@ from protocol.host.status import keeping_status
 from protocol.host.storage.user_folders import stand_in_for_account
 from protocol.metrics import serving_metrics
 from protocol.radio.packet_errors import PacketErrorTable
+from protocol.stored.reading import stored_experiment
 from protocol.stored.remembered_policy import open_site_policy
 from protocol.stored.site import status_folder
 from protocol.wire.node_calls import ExportRequest, GenerationRequest, PredictionRequest
@@ -146,10 +147,15 @@ def _run_site(args: argparse.Namespace) -> int:
         return _run(args)
 
 
+def _experiment(path: Path) -> Experiment:
+    """Read a user's file, or the folder in which a coordinator has stored an accepted experiment."""
+    return stored_experiment(path) if path.is_dir() else load(path)
+
+
 def _run(args: argparse.Namespace) -> int:
     request = args.generate or args.predict or args.export
     if args.fetch is not None:
-        return _fetch(load(args.fetch))
+        return _fetch(_experiment(args.fetch))
     files = (
         args.describe,
         args.check,
@@ -175,16 +181,16 @@ def _run(args: argparse.Namespace) -> int:
         )
         [ask] = [function for given, function in questions if given]
         with redirect_stdout(sys.stderr):  # a user's file may print, too
-            answer = ask(load(file))
+            answer = ask(_experiment(file))
         return _print(to_json(answer).decode())
     if args.advise is not None:
         from node.workloads.encoders.advice import advise
 
-        return _print(advise(load(args.advise)).model_dump_json())
+        return _print(advise(_experiment(args.advise)).model_dump_json())
     if args.survey is not None:
-        return _survey(load(args.survey), is_for_placement=False)
+        return _survey(_experiment(args.survey), is_for_placement=False)
     if args.placement_survey is not None:
-        return _survey(load(args.placement_survey), is_for_placement=True)
+        return _survey(_experiment(args.placement_survey), is_for_placement=True)
     if args.try_gpu is not None:
         return _try_gpu(args.try_gpu)
     if request is not None:
@@ -193,7 +199,7 @@ def _run(args: argparse.Namespace) -> int:
         from node.radio.ldpc_tables import packet_error_tables  # only needed here
 
         tables = TypeAdapter(tuple[PacketErrorTable, ...]).dump_json(
-            packet_error_tables(load(args.packet_errors))
+            packet_error_tables(_experiment(args.packet_errors))
         )
         return _print(tables.decode())
     check_device_options(args)
@@ -284,7 +290,6 @@ def _use_model(request: ExportRequest | GenerationRequest | PredictionRequest) -
         from node.commands.generate import generate  # imports torch, which takes seconds
         from node.commands.predict import write_prediction
         from node.workloads.export import export_model
-        from protocol.stored.reading import stored_experiment
 
         if isinstance(request, GenerationRequest):
             generate(request)

@@ -12,11 +12,10 @@ from protocol.components.loader import check_options
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import by_section, device_parts, options_of
-from protocol.experiment.files.toml_file import load as read_experiment
 from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.workers import with_worker_size, worker_size
-from protocol.host.storage.run_files import EXPERIMENT
 from protocol.policy.decider import load_policy
+from protocol.stored.reading import stored_experiment
 from protocol.wire.codecs.number_format import custom_format
 from protocol.wire.messages.from_coordinator import Welcome
 
@@ -34,7 +33,7 @@ def with_custom_components_from_disk(welcome: Welcome, folder: Path | None = Non
     elif not device_parts(welcome.experiment):
         return welcome
     elif sees_run_folder(welcome):
-        stored = once(read_experiment, Path(welcome.run_dir) / EXPERIMENT)
+        stored = once(stored_experiment, Path(welcome.run_dir))
         experiment = with_worker_size(stored, worker_size(welcome.experiment))  # that of this launch
     else:
         raise BadInput(

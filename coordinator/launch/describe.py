@@ -169,8 +169,8 @@ def _ask(question: str, experiment: Experiment, wall_s: float, interrupt: Interr
         reading, writing = Pipe(duplex=False)
         with reading:
             with writing:
-                process = fork(answer_question, NODE, question, str(file), str(answer), writing)
-            start_thread("deadline", _kill_when_overdue, process, wall_s, file, interrupt)
+                process = fork(answer_question, NODE, question, folder, str(answer), writing)
+            start_thread("deadline", _kill_when_overdue, process, wall_s, Path(folder), interrupt)
             last_line = _pass_on_progress(reading)
         code = process.join()
         if code == -signal.SIGKILL:

@@ -27,9 +27,9 @@ from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.stages import last_stage
 from protocol.host.storage.run_files import EXPERIMENT
-from protocol.stored import format1
-from protocol.stored.format1 import Object
-from protocol.stored.reading import read_object, run_format, stored_experiment
+from protocol.stored.formats import format1
+from protocol.stored.formats.settings import Object
+from protocol.stored.reading import read_object, stored_experiment
 from protocol.stored.version import FORMAT, check_format
 
 
@@ -148,7 +148,7 @@ def read_outcome(folder: Path) -> Outcome:
 
 def _archived(run: History, experiment: Experiment, folder: Path) -> Outcome | None:
     """Return the results that an earlier version wrote, unless the log has more than they do."""
-    if run_format(folder) == FORMAT:
+    if check_format(folder) == FORMAT:
         return None
     try:
         summary = read_summary(folder)

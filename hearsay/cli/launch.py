@@ -60,6 +60,7 @@ def launch(
     from hearsay.terminal.live_view import LiveView
     from protocol.experiment.files.toml_file import load_for_script
     from protocol.host.notes import note
+    from protocol.stored.begun import as_begun
 
     console = open_console(stderr=as_json)
     with report_errors(result_on_stdout=as_json):
@@ -68,7 +69,7 @@ def launch(
             raise BadInput(_explain_missing_dashes(file, context.args))
         if resumes and out is None:
             raise BadInput(NEEDS_OUT)
-        experiment = load_for_script(file, overrides or ())
+        experiment = load_for_script(as_begun(file, out if resumes else None), overrides or ())
         baselines = parse_baselines(compare, file, overrides or (), command)
         launcher = ScriptLauncher(
             UserScript.of(command), insecure, terminal=lambda: sys.stderr if as_json else sys.stdout

@@ -23,7 +23,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat
 from protocol.host.storage.run_files import EXPERIMENT, SWEEP_RECORD
-from protocol.stored.format1 import Object
+from protocol.stored.formats.settings import Object
 
 MAX_DEPTH = 5
 """Levels of folders that are searched, as in runs/SWEEP/points/POINT."""

@@ -28,7 +28,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Radio
 from protocol.radio.simulated_costs import shows_simulated_costs
-from protocol.stored.format1 import Object
+from protocol.stored.formats.settings import Object
 from protocol.wire.messages.from_device import Score
 
 MAX_FRAME_NUMBERS = 400_000

@@ -2,7 +2,7 @@
 # See docs/decisions/0071-the-page-follows-the-log.md
 
 from collections.abc import Generator
-from itertools import count, tee
+from itertools import count
 from pathlib import Path
 from time import monotonic
 
@@ -25,8 +25,7 @@ from hearsay.dashboard.run_record import RunRecord
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.storage.run_files import EXPERIMENT, SAMPLE
-from protocol.stored import format1
-from protocol.stored.reading import run_format
+from protocol.stored.reading import stored_events
 
 RETRY_WALL_S = 2.0
 """Pause before a run that could not be read is tried again."""
@@ -124,8 +123,7 @@ class Follower:
         self.experiment = read_experiment(self.folder)
         self.record, self.fault, self._num_lines, self.reading = None, "", 0, 0.0
         self._tail = LogTail(self.folder, self.experiment.log.roll_bytes)
-        lines = self._tail.lines()
-        self._lines = _converted(lines, self.experiment) if run_format(self.folder) == 1 else lines
+        self._lines = stored_events(self.folder, self._tail.lines())
 
     def _start(self, started: Started) -> None:
         assert self.experiment is not None
@@ -146,14 +144,3 @@ class Follower:
                 self.record.apply(event)
         except (ValidationError, IndexError):
             self.fault = self.fault or f"{EVENTS}:{self._num_lines}: not an event; such lines are skipped"
-
-
-def _converted(lines: Generator[bytes | None], experiment: Experiment) -> Generator[bytes | None]:
-    """Yield the lines of a log of format 1 in today's format."""
-    given, passed = tee(lines)
-    converted = format1.events((line for line in passed if line is not None), experiment)
-    try:
-        for line in given:
-            yield None if line is None else next(converted)
-    finally:
-        lines.close()

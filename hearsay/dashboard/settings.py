@@ -11,7 +11,7 @@ from protocol.experiment.base.custom_component import PARTS
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import defaults, find_inactive, flat
 from protocol.experiment.files.overrides import FILE_KEYS
-from protocol.stored.format1 import Object
+from protocol.stored.formats.settings import Object
 
 HIDDEN = "(hidden)"
 MAX_CHARACTERS = 300

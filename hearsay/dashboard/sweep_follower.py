@@ -22,7 +22,7 @@ from hearsay.sweeps.points.grid import Settings, apart_from_seed, describe, labe
 from hearsay.sweeps.points.intervals import Estimate, estimate, interval_text
 from hearsay.sweeps.points.record import Cell, PointRecord, SweepRecord
 from protocol.errors import BadInput
-from protocol.stored.format1 import Object
+from protocol.stored.formats.settings import Object
 
 AXES = ("round", "wall_s", "air_s", "bytes", "joules")
 ALL_POINTS = 4000

@@ -9,8 +9,6 @@ from pathlib import Path
 from threading import Event
 from urllib.parse import urlsplit
 
-from pydantic import ValidationError
-
 from hearsay.standalone.mesh import Contact
 from hearsay.standalone.session import Setup
 from node.host.addresses import needs_ipv6, own_address
@@ -22,6 +20,8 @@ from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.host.network.addresses import is_local, tcp_url
 from protocol.host.network.peer_invitations import REVOCATIONS, PeerInvitation, Revocations
+from protocol.stored.formats.settings import parse_release
+from protocol.stored.reading import StoredSettings
 
 
 def read_setup(
@@ -70,11 +70,11 @@ def read_setup(
 def read_contents(invitation: PeerInvitation, file: Path) -> tuple[Experiment, Schema | None]:
     """Return the experiment and the schema of an invitation; raises BadInput."""
     try:
-        experiment = Experiment.model_validate_json(json.dumps(invitation.experiment))
+        experiment = StoredSettings.of(invitation.experiment, parse_release(invitation.release)).restore()
         schema = invitation.encoding and Schema.model_validate_json(json.dumps(invitation.encoding))
         if experiment.devices == len(invitation.peers):
             return experiment, schema or None
-    except ValidationError:
+    except ValueError:
         if invitation.release != version("hearsay"):
             raise BadInput(
                 f"{file}: was written by hearsay {invitation.release!r} (here {version('hearsay')}); "

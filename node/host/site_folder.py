@@ -19,6 +19,7 @@ from protocol.experiment.sections.learning import Training
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import CHECKPOINTS, EXPERIMENT, SAMPLE, parameters_file, remove_drafts
 from protocol.host.storage.user_folders import state_folder
+from protocol.stored.formats.settings import STAMP
 from protocol.stored.site import DISCLOSURES, EARLIER, PARTS, SITE, SITE_LOG, Site, read_site
 from protocol.stored.site_models import FINISHED_MODELS, HELD, Held, adopt_model, held_models, site_models
 from protocol.stored.version import FORMAT_FILE, check_format, write_format
@@ -111,7 +112,7 @@ class SiteFolder:
             table = {"name": kept.name, "devices": kept.devices, "training": {"loop": "script"}}
         table["runtime"] = {"site_files": experiment.runtime.site_files}
         comment = f"# Only the settings of this site's model. An invited site has all in {DISCLOSURES}/.\n"
-        _write(self.path / EXPERIMENT, comment + tomli_w.dumps(table))
+        _write(self.path / EXPERIMENT, f"# {STAMP}\n" + comment + tomli_w.dumps(table))
 
     def _move_aside(self, found: Site) -> None:
         """Move `site.json` last, so that a move that was interrupted is continued."""

@@ -108,7 +108,10 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
     training = experiment.training
     # Until `with_flops` has replaced it, only radios and clock frequencies are read.
     cycles = USUAL_CYCLES if device.cycles_per_sample == "auto" else device.cycles_per_sample
-    sender = device if experiment.radio.kind == "digital" else Device()  # analog ones pay what they radiate
+    radiating = Device(
+        tx_circuit_power_w=0.0, amplifier_efficiency=1.0
+    )  # analog radios pay what they radiate
+    sender = device if experiment.radio.kind == "digital" else radiating
     share_j = budget.run_joules / num_devices
     sizes = list(sizes_of(experiment) or (training.batch_size,) * num_devices)
     sizes[: experiment.aggregation.num_base_stations] = [0] * experiment.aggregation.num_base_stations

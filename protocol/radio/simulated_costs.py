@@ -3,6 +3,7 @@
 from math import isfinite
 
 from protocol.experiment.experiment import Experiment
+from protocol.stored.formats.settings import was_default
 
 
 def shows_simulated_costs(experiment: Experiment, *, at_sites: bool) -> bool:
@@ -11,11 +12,12 @@ def shows_simulated_costs(experiment: Experiment, *, at_sites: bool) -> bool:
     Real sites have their own hardware, so there the costs count only if some setting asks for them.
     """
     aggregation = experiment.aggregation
+    hardware = experiment.device.model_dump(exclude_defaults=True)
     return (
         not at_sites
         or experiment.radio.kind != "ideal"
         or bool(experiment.budget.limited)
-        or bool(experiment.device.model_dump(exclude_defaults=True))
+        or any(not was_default(f"device.{name}", value) for name, value in hardware.items())
         or experiment.runtime.clock == "paced"
         or experiment.has_decisions
         or aggregation.kind == "auto"

@@ -14,7 +14,7 @@ from protocol.experiment.participation import SERVER
 from protocol.host.notes import warn
 from protocol.host.storage import run_files
 from protocol.host.storage.decompression import limited
-from protocol.stored.format1 import Object
+from protocol.stored.formats.settings import Object
 from protocol.stored.reading import stored_experiment, stored_settings
 from protocol.stored.site import SITE
 from protocol.stored.site_models import model_in_use
@@ -116,6 +116,6 @@ def _global_model(place: Path) -> Path | None:
 
 def _settings(folder: Path) -> Object:
     try:
-        return stored_settings(folder) if folder.is_dir() else {}
+        return stored_settings(folder).with_former_defaults() if folder.is_dir() else {}
     except (OSError, ValueError):  # a folder with nothing but parameters
         return {}

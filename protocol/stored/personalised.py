@@ -40,5 +40,5 @@ def withheld_tensors(model: TensorFile, device: int) -> frozenset[str]:
 def _had_no_local_layers(folder: Path) -> bool:
     # Without a schema beside it, an experiment file need not be that of the model's run.
     with suppress(OSError, ValueError):
-        return (folder / DATA).is_file() and not stored_settings(folder).get("model", {}).get("local")
+        return (folder / DATA).is_file() and not stored_settings(folder).table.get("model", {}).get("local")
     return False

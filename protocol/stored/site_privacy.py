@@ -1,7 +1,6 @@
 """The privacy that a site has spent in all runs of its folder, summed from their records."""
 
 import json
-import tomllib
 from dataclasses import dataclass
 from math import fsum
 from pathlib import Path
@@ -14,6 +13,7 @@ from protocol.experiment.sections.privacy import Privacy
 from protocol.host.storage.files import read_stored
 from protocol.host.storage.run_files import EXPERIMENT, privacy_file
 from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
+from protocol.stored.reading import StoredSettings
 from protocol.stored.site import DISCLOSURES, RECORD_EVENTS, RECORD_SETTINGS, RECORD_TOTALS, read_site
 from protocol.stored.site_models import earlier_runs
 
@@ -113,8 +113,8 @@ def _begin(settings: Path) -> RunPrivacy | None:
     """Return a run without any step, from a file with its settings; None if that is missing."""
 
     def parse(content: bytes) -> RunPrivacy:
-        table = tomllib.loads(content.decode())
-        privacy = Privacy.model_validate(table.get("privacy", {}))
+        table = StoredSettings.parse(content.decode()).with_former_defaults()
+        privacy = Privacy.restore(table.get("privacy", {}))
         return RunPrivacy(privacy, PrivacySpent(steps=0, epsilon=0), is_evaluation=table.get("rounds") == 0)
 
     return read_stored(settings, parse, _REMEDY)

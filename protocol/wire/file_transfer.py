@@ -10,8 +10,8 @@ from pydantic import Field, NonNegativeInt, PositiveInt, TypeAdapter, Validation
 
 from protocol.data.schema import Schema
 from protocol.errors import FrameError
-from protocol.experiment.experiment import Experiment
 from protocol.wire.messages.base import Message
+from protocol.wire.messages.from_coordinator import AcceptedExperiment
 
 PIECE_BYTES = 2**20
 """Largest size of a piece."""
@@ -78,7 +78,7 @@ class TeacherFiles(Message):
 
     run_id: str
     """The earlier run; empty if the setting names none on the coordinator's host."""
-    experiment: Experiment | None = None
+    experiment: AcceptedExperiment | None = None
     """Its settings; None if the coordinator lacks the parameters."""
     encoding: Schema | None = None
     weights: tuple[NonNegativeInt, ...] = ()

@@ -26,11 +26,11 @@ from node.aggregation.allreduce.partial_mean import PartialMean
 from node.radio.buckets import cut_frame
 from node.radio.phy import FrameFormat
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.former import RENAMED_KEYS
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.stages import stages_of, with_stage
 from protocol.experiment.files.toml_file import load_stages
 from protocol.experiment.site_policy.policy import SitePolicy
+from protocol.stored.formats.settings import REMOVED_KEYS, RENAMED_KEYS
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import STATS_BYTES, DeviceStats
 from protocol.wire.frame import (
@@ -109,8 +109,8 @@ def test_named_keys_exist(page):
     spans = re.findall(r"`([^`\n]+)`", PAGES[page])
     settings = re.findall(r"(?<=--set )\S+(?==)", PAGES[page])
     known = names(Experiment) | names(Plan) | {"radio.profile"}
-    if page.name in ("upgrading.md", "run-folder.md"):
-        known |= RENAMED_KEYS.keys()
+    if page.name in ("upgrading.md", "CHANGELOG.md"):
+        known |= RENAMED_KEYS.keys() | REMOVED_KEYS.keys()
     for span in (*spans, *settings):
         if named := re.fullmatch(rf"((?:{sections})\.[a-z][a-z_.]*)(?: ?=.*)?", span):
             is_file = named[1].endswith((".md", ".json", ".safetensors", ".onnx"))

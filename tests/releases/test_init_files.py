@@ -1,4 +1,4 @@
-"""The experiment files that `hearsay init` of releases 0.6 and 0.8 wrote keep their meaning."""
+"""The files that `hearsay init` of releases 0.6 and 0.8 wrote keep their meaning in their folders."""
 
 import json
 from pathlib import Path
@@ -6,7 +6,11 @@ from pathlib import Path
 import pytest
 
 import hearsay
-from tests.releases.surface import broken
+from protocol.experiment.files.inactive import without_inactive
+from protocol.experiment.files.toml_file import load
+from protocol.experiment.files.toml_text import TomlText
+from protocol.stored.formats.settings import Release
+from protocol.stored.reading import StoredSettings
 from tests.support.stored_study import copy_study
 
 STORED = Path(__file__).with_name("stored") / "format6"
@@ -14,21 +18,13 @@ WITH_RECIPES = STORED.with_name("format8")
 WITH_VALIDATION = ("classes", "regression", "sites", "images")
 
 
-def flatten(table, prefix=""):
-    """Yield the dotted name and the value of each setting."""
-    for name, value in table.items():
-        if isinstance(value, dict) and value:
-            yield from flatten(value, f"{prefix}{name}.")
-        else:
-            yield prefix + name, value
-
-
 def assert_same_settings(stored, name):
     file = stored / f"init/{name}.toml"
     text = file.with_suffix(".json").read_text()
     recorded = json.loads(text.replace('"/tmp/study', f'"{stored.resolve()}'))
-    today = json.loads(hearsay.load_experiment(file).model_dump_json())
-    assert not broken(dict(flatten(recorded)), dict(flatten(today)))
+    release = Release(0, 6 if stored == STORED else 8)
+    today = load(TomlText(file.read_text(), file.parent, release=release))
+    assert without_inactive(today) == StoredSettings.of(recorded, release).restore()
 
 
 @pytest.mark.parametrize("name", ["default", "private", *WITH_VALIDATION])

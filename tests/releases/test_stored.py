@@ -31,7 +31,9 @@ def edit(file, old, new):
 def stored(tmp_path):
     """Return a copy of the folders of formats 1 and 2, in which runs find their table."""
     copy = shutil.copytree(
-        Path(__file__).with_name("stored"), tmp_path / "stored", ignore=shutil.ignore_patterns("format[3-9]")
+        Path(__file__).with_name("stored"),
+        tmp_path / "stored",
+        ignore=shutil.ignore_patterns("format[3-9]", "format1?"),
     )
     for name in ("run", "interrupted"):
         edit(copy / "format2" / name / "experiment.toml", '"/tmp/study', f'"{copy}/format2')

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from safetensors.numpy import load_file
 
-from protocol.experiment.files.former import RENAMED_KEYS
+from protocol.stored.formats.settings import RENAMED_KEYS
 
 COMMON = {
     "devices": 5,

@@ -25,7 +25,7 @@ from protocol.experiment.files.stages import stage_folders
 from protocol.experiment.horizon import depends_on_rounds, prevents_extension
 from protocol.host.notes import note
 from protocol.host.storage.run_files import EXPERIMENT, SWEEP_RECORD
-from protocol.stored.reading import run_format, stored_experiment, stored_settings
+from protocol.stored.reading import is_of_first_release, stored_experiment, stored_settings
 from protocol.wire.messages.validation import STALLED
 
 
@@ -51,7 +51,8 @@ def more_rounds(path: Path, rounds: int) -> Iterator[None]:
     comments = takewhile(lambda line: line.startswith("#"), texts[path / EXPERIMENT].splitlines(True))
     try:
         write_whole(
-            path / EXPERIMENT, "".join(comments) + tomli_w.dumps(stored_settings(path) | {"rounds": rounds})
+            path / EXPERIMENT,
+            "".join(comments) + tomli_w.dumps(stored_settings(path).table | {"rounds": rounds}),
         )
         yield
     except HearsayError:
@@ -159,7 +160,7 @@ def _why_not(path: Path, ran: Experiment) -> str:
     events = read_events(path)
     if last_round < ran.rounds:  # no run continues from a round after which all its devices have left
         events = [event for event in events if not _is_end(event)]
-    if run_format(path) == 1 or (
+    if is_of_first_release(path) or (
         has_finished(path) and find_resume_point(path, events, ran).rounds < last_round
     ):
         return "it has no checkpoint of its last round"

@@ -31,6 +31,7 @@ from protocol.experiment.participation import clusters_of
 from protocol.host.notes import note
 from protocol.host.storage.checksums import intact_checkpoints
 from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
+from protocol.stored.formats.settings import RELEASE
 from protocol.wire.messages.from_coordinator import Resume
 from protocol.wire.messages.from_device import Report
 
@@ -69,6 +70,7 @@ class ResumePoint:
         """Return the event that records a resume from here."""
         return Resumed(
             round=self.rounds,
+            release=str(RELEASE),
             pids=pids,
             returned=tuple(device for device in self.returned if device not in absent),
             absent=absent,

@@ -143,6 +143,8 @@ class Resumed(Message):
     """Devices that had been lost, and take part again."""
     faults_from: tuple[NonNegativeInt, ...]
     """First round of each device whose planned faults had not happened yet."""
+    release: str = ""
+    """The release of Hearsay that computes the following rounds; empty in older logs."""
     resets_corrections: bool = False
     """Whether corrections were reset, since the checkpoints may have seen a death or a missing frame."""
     absent: tuple[NonNegativeInt, ...] = ()

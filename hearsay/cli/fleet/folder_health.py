@@ -99,7 +99,7 @@ def _check_process_(status: Status) -> None:
 
 def _planned_rounds(folder: Path) -> int | None:
     with suppress(OSError, ValueError):
-        return stored_settings(folder).get("rounds")
+        return stored_settings(folder).table.get("rounds")
     return None
 
 

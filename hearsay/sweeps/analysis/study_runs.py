@@ -11,13 +11,15 @@ from functools import cache
 from hashlib import sha256
 from pathlib import Path
 
+from pydantic import JsonValue
+
 from coordinator.launch.scripts import user_script
 from coordinator.launch.scripts.launcher import OUTPUTS
 from coordinator.results.folder.run_folder import COMPARE, COPIES, has_run
 from coordinator.results.outcome import read_summary
 from coordinator.results.summary.choices import Choices
 from coordinator.results.summary.summary import Summary
-from hearsay.sweeps.analysis.frames import Cell, run_settings, to_cell
+from hearsay.sweeps.analysis.frames import Cell, settings_of_runs, to_cell
 from hearsay.sweeps.points.folder import RECORD, read_record
 from hearsay.sweeps.points.grid import Settings
 from hearsay.sweeps.points.inputs import INPUTS
@@ -81,17 +83,22 @@ def read_study_runs(folders: Sequence[Path], names: Sequence[str] = ()) -> list[
     """Read runs, and all points of sweeps; names: the variant of each run. Raises BadInput."""
     points_of = cache(_points)
     runs: dict[Path, StudyRun] = {}
+    not_begun: set[Path] = set()
     for number, folder in enumerate(folders):
         place = folder.resolve()
         if (folder / RECORD).is_file():
             if not any(map(has_run, points_of(place))):
                 raise BadInput(f"{folder}: no run of this sweep is finished; repeat it with --out {folder}")
-            runs |= {path: _read(run) if has_run(path) else run for path, run in points_of(place).items()}
+            runs |= points_of(place)
+            not_begun |= {path for path in points_of(place) if not has_run(path)}
         elif (place.parent.parent / RECORD).is_file() and place in points_of(place.parents[1]):
-            runs[place] = _read(points_of(place.parents[1])[place])
+            runs[place] = points_of(place.parents[1])[place]
         else:
-            runs[place] = _read(StudyRun(last_stage(folder), {VARIANT: names[number]} if names else {}))
-    return _with_common_paths(list(runs.values()))
+            runs[place] = StudyRun(last_stage(folder), {VARIANT: names[number]} if names else {})
+    settings = settings_of_runs([run.folder for place, run in runs.items() if place not in not_begun])
+    return _with_common_paths(
+        [_read(run, settings[run.folder]) if run.folder in settings else run for run in runs.values()]
+    )
 
 
 def _points(sweep: Path) -> dict[Path, StudyRun]:
@@ -100,9 +107,9 @@ def _points(sweep: Path) -> dict[Path, StudyRun]:
     return {run.folder: run for run in runs}
 
 
-def _read(run: StudyRun) -> StudyRun:
+def _read(run: StudyRun, stored: Mapping[str, JsonValue]) -> StudyRun:
     """Return a run with the contents of its folder."""
-    settings = {key: to_cell(value) for key, value in run_settings(run.folder).items()}
+    settings = {key: to_cell(value) for key, value in stored.items()}
     if compared := _OF_COMPARE.fullmatch(run.folder.name):
         settings["name"] = compared[1]
     copies = [file for name in COPIES.values() for file in run.folder.glob(f"{name}*")]

@@ -23,13 +23,12 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.horizon import changes_earlier_rounds, has_special_last_round
 from protocol.host.storage.run_files import find_checkpoints
-from protocol.stored.reading import run_format, stored_experiment
+from protocol.stored.reading import stored_experiment
+from protocol.stored.version import FORMAT, check_format
 from protocol.wire.class_counts import MAX_CLASSES_EACH_ROUND
 from protocol.wire.messages.from_device import Report
 from protocol.wording import first_few
 
-FIRST_FORMAT = 8
-"""The oldest format of run folders that a sweep continues; older releases may compute other parameters."""
 _RESULTS = ("*.safetensors", "*-verdict.json", "report.*")
 
 
@@ -55,8 +54,8 @@ def why_start_again(shorter: Point, summary: Summary) -> str:
         return "their runs had faults or are not valid"
     if experiment.privacy.is_on and has_special_last_round(experiment):
         return "their last round would be repeated, and count twice in epsilon"
-    if run_format(shorter.folder) < FIRST_FORMAT:
-        return "a release before 0.8 ran them"
+    if check_format(shorter.folder) != FORMAT:  # bits may change between releases
+        return "an earlier release ran them"
     saved = find_checkpoints(shorter.folder)
     is_saved = all(_common_rounds(experiment) in saved.get(one, ()) for one in range(experiment.devices))
     if not is_saved or experiment.runtime.site_files == "local":

@@ -18,6 +18,7 @@ from protocol.documented import Documented
 from protocol.experiment.base.condition import When, is_wanted, names_file
 from protocol.experiment.base.refusal import Refusal, Refused
 
+_ACCEPTED_BEFORE = object()
 NUMBER_OR_WORD = Discriminator(lambda value: "word" if isinstance(value, str) else "number")
 """One error message, for a number or for a word, not for both."""
 _Number = TypeVar("_Number")
@@ -54,6 +55,14 @@ class Section(Documented):
     model_config = ConfigDict(frozen=True, extra="forbid", ser_json_inf_nan="strings")
 
     @classmethod
+    def restore(cls, table: object) -> Self:
+        """Validate the types and ranges of settings that were accepted before; raises ValidationError.
+
+        Conflicts are not checked again, since a later release may refuse more than the one that began a run.
+        """
+        return cls.model_validate(table, context=_ACCEPTED_BEFORE)
+
+    @classmethod
     def when(cls, name: str) -> When | None:
         """Return the conditions that a setting declares for having an effect."""
         return next((one for one in cls.model_fields[name].metadata if isinstance(one, When)), None)
@@ -81,9 +90,9 @@ class Section(Documented):
         return value
 
     @model_validator(mode="after")
-    def _refuse_conflicts(self) -> Self:
+    def _refuse_conflicts(self, info: ValidationInfo) -> Self:
         """Raise one error with a line for each conflict."""
-        if conflicts := list(self._conflicts()):
+        if info.context is not _ACCEPTED_BEFORE and (conflicts := list(self._conflicts())):
             raise Refused(conflicts)
         return self
 

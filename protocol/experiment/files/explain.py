@@ -21,6 +21,7 @@ from protocol.experiment.files.suggestions import (
     suggest_list,
     suggest_number,
 )
+from protocol.stored.formats.settings import REMOVED_KEYS, renamed
 
 UNITS = {
     "_hz": "Hz",
@@ -95,6 +96,8 @@ def _refusals(fault: ErrorDetails) -> list[Refusal]:
 def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
     loc = _named(fault["loc"])
     where = ".".join(str(part) for part in loc)
+    if fault["type"] in ("extra_forbidden", "literal_error") and (line := _former(where, fault["input"])):
+        return line
     if fault["type"] == "extra_forbidden":
         hint = f": {_suggest_key(loc, fault['input'])}" if suggests else ""
         return f"unknown setting {_shown(where)}{hint}"
@@ -133,6 +136,16 @@ def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
         remedy = '; to lose whole updates, set radio.loss_unit = "message"' if is_whole_model else ""
         return f"{given}: must be {limits} {unit}".rstrip() + remedy
     return f"{given}: {fault['msg'][:1].lower()}{fault['msg'][1:]}" + (f" [{unit}]" if unit else "")
+
+
+def _former(key: str, value: object) -> str:
+    """Return the line for a setting or a value that only earlier releases had; empty for any other."""
+    if key in REMOVED_KEYS:
+        return f"{key}: no longer exists; remove it"
+    new_key, new_value = renamed(key, value)
+    if new_value is not value:
+        return f"{key} = {_shown(value)}: has been renamed; write {new_key} = {_shown(new_value)}"
+    return f"{key}: has been renamed; write {new_key}" if new_key != key else ""
 
 
 def _choices(fault: ErrorDetails, key: str) -> str:

@@ -15,6 +15,7 @@ from protocol.experiment.base.section import Section
 from protocol.experiment.base.trait import Reason
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
 from protocol.experiment.experiment import Experiment
+from protocol.stored.formats.settings import RELEASE, Release, former_defaults
 
 Settings: TypeAlias = Mapping[str, object]
 """Values by dotted key, as in `radio.snr_db`."""
@@ -166,7 +167,7 @@ def without_inactive(experiment: Experiment) -> Experiment:
         and not key.startswith("theory.")
         and find_inactive(settings, key) is not None
     }
-    return Experiment.model_validate(nested(settings | reset))
+    return Experiment.restore(nested(settings | reset))
 
 
 def flat(section: BaseModel, prefix: str = "", declared: type[BaseModel] | None = None) -> dict[str, object]:
@@ -182,9 +183,9 @@ def flat(section: BaseModel, prefix: str = "", declared: type[BaseModel] | None 
 
 
 @cache
-def defaults() -> Settings:
-    """Return the default of every dotted key."""
-    return MappingProxyType(flat(Experiment()))
+def defaults(release: Release = RELEASE) -> Settings:
+    """Return the default of every dotted key, today or in an earlier release."""
+    return MappingProxyType(flat(Experiment()) | former_defaults(release))
 
 
 def is_spelled_out(written: Settings) -> bool:

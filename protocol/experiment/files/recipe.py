@@ -74,18 +74,20 @@ class Recipe:
     overrides: Settings
     chosen: Mapping[str, Value]
     """The settings of the recipe that the user has neither edited nor overridden."""
+    usual: Settings
+    """The defaults."""
 
     @classmethod
-    def read(cls, table: Table, overrides: Settings, source: str) -> "Recipe":
+    def read(cls, table: Table, overrides: Settings, source: str, usual: Settings) -> "Recipe":
         """Return the recipe of a table; raises BadInput."""
         chosen = chosen_settings(table, source)
         left = {key: value for key, value in chosen.items() if not names_key(list(overrides), key)}
-        return cls(deepcopy(table), overrides, left)
+        return cls(deepcopy(table), overrides, left, usual)
 
     @property
     def settings(self) -> Settings:
         """The value of each setting, before methods and profiles are applied."""
-        return {**defaults(), **dict(settings_in(self.table)), **self.overrides}
+        return {**self.usual, **dict(settings_in(self.table)), **self.overrides}
 
     def give_way(self, build: Callable[[Table], Experiment], folder: Path) -> "Recipe":
         """Return the recipe without the parts that the user's settings rule out.
@@ -152,12 +154,12 @@ class Recipe:
         """Return the recipe with substitutes in place of some parts."""
         table = deepcopy(self.table)
         chosen = dict(self.chosen)
-        result = Recipe(table, self.overrides, chosen)
+        result = Recipe(table, self.overrides, chosen, self.usual)
         for key in [one for one in dict.fromkeys([*PARTS, *sorted(displaced)]) if one in displaced]:
             part = PARTS.get(key, RecipePart())
             for one in chosen.keys() & {key, *part.others}:
                 # Among spelled-out defaults, each would imply its own value for a missing setting.
-                put_(table, one, _default(one) if self._is_spelled_out else None)
+                put_(table, one, self._default(one) if self._is_spelled_out else None)
                 del chosen[one]
             for one, value in part.substitutes(result.settings).items():
                 if result._is_open(one):
@@ -178,7 +180,10 @@ class Recipe:
         written = dict(settings_in(self.table))
         if names_key(list(self.overrides), key):
             return False
-        return key not in written or (self._is_spelled_out and written[key] == defaults()[key])
+        return key not in written or (self._is_spelled_out and written[key] == self.usual[key])
+
+    def _default(self, key: str) -> "Value | None":
+        return parse_value(_text(self.usual[key])) if key in self.usual else None
 
     def changes(self, fitted: "Recipe", experiment: Experiment) -> str:
         """Return how the experiment of a result of `give_way` differs from this recipe; empty if not."""
@@ -188,7 +193,7 @@ class Recipe:
         for key in {**self.chosen, **fitted.chosen}:
             if self.chosen.get(key) == fitted.chosen.get(key):
                 continue
-            before = _text(self.chosen.get(key, defaults().get(key)))
+            before = _text(self.chosen.get(key, self.usual.get(key)))
             if key not in settings or not settings[key] or find_inactive(settings, key):
                 dropped.append(f"{key} = {before}")
             elif _text(settings[key]) != before:
@@ -229,10 +234,6 @@ def recipe_warnings(experiment: Experiment) -> Iterator[str]:
             f"training.learning_rate = {rate:g} is high for the recipe's AdamW; set training.optimiser = sgd "
             "if it is meant for that"
         )
-
-
-def _default(key: str) -> "Value | None":
-    return parse_value(_text(defaults()[key])) if key in defaults() else None
 
 
 def _text(value: object) -> str:

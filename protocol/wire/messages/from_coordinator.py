@@ -37,15 +37,19 @@ _last_experiment: dict[str, Experiment] = {}
 """The experiment of the last Welcome, by the text of its table."""
 
 
-def _validate_once(table: object, validate: ValidatorFunctionWrapHandler) -> Experiment:
+def _validate_once(table: object, _validate: ValidatorFunctionWrapHandler) -> Experiment:
     """Validate an experiment, which takes milliseconds, only for the first of the devices that get it."""
     if isinstance(table, Experiment):
         return table
     text = repr(table)
-    experiment: Experiment = _last_experiment.get(text) or validate(table)
+    experiment = _last_experiment.get(text) or Experiment.restore(table)
     _last_experiment.clear()
     _last_experiment[text] = experiment
     return experiment
+
+
+AcceptedExperiment: TypeAlias = Annotated[Experiment, WrapValidator(_validate_once)]
+"""An experiment whose conflicts were checked when its run began, perhaps by an earlier release."""
 
 
 class Welcome(Message):
@@ -56,7 +60,7 @@ class Welcome(Message):
     correction_epoch: NonNegativeInt
     device: NonNegativeInt
     incarnation: NonNegativeInt
-    experiment: Annotated[Experiment, WrapValidator(_validate_once)]
+    experiment: AcceptedExperiment
     run_dir: str
     folder_id: str = ""
     """Identity of the run folder: on another host, `run_dir` may be missing or another folder."""

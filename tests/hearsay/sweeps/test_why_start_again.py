@@ -56,8 +56,8 @@ def test_any_code_that_devices_load_is_a_reason(small, key):
 
 def test_release_is_a_reason(small, monkeypatch):
     point = stored_point(small, {})
-    monkeypatch.setattr("hearsay.sweeps.points.extension.run_format", lambda _: 7)
-    assert why_start_again(point, summary(rounds=6)) == "a release before 0.8 ran them"
+    monkeypatch.setattr("hearsay.sweeps.points.extension.check_format", lambda _: 10)
+    assert why_start_again(point, summary(rounds=6)) == "an earlier release ran them"
 
 
 def test_custom_graph_that_changes_is_a_reason(small):

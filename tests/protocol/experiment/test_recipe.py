@@ -22,13 +22,14 @@ from node.workloads.encoders.advice import advise
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.descriptions import choices
-from protocol.experiment.files.inactive import defaults, flat
+from protocol.experiment.files.inactive import defaults, flat, inactive
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.recipe import Recipe, chosen_settings, entries, put_
 from protocol.experiment.files.resolve import InvalidSettings, settings_in
 from protocol.experiment.files.toml_file import dump, is_same
 from protocol.experiment.files.toml_text import TomlText
 from protocol.experiment.horizon import prevents_extension
+from protocol.stored.formats.settings import was_default
 
 KINDS = ("default", "classes", "numbers", "sites", "many sites", "images")
 SGD = {
@@ -103,7 +104,11 @@ def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_fil
         except BadInput:
             continue
         found = build(written[kind], setting, in_file=in_file)
-        assert all(flat(found).get(key) == expected.get(key) for key in setting), setting
+        # A run folder may have a former default without effect, so that displaces nothing.
+        kept = [
+            key for key, value in setting.items() if not (was_default(key, value) and inactive(found, key))
+        ]
+        assert all(flat(found).get(key) == expected.get(key) for key in kept), setting
         assert build(tomllib.loads(dump(found))) == found, setting  # as in a run folder
         num_valid += 1
     assert num_valid > 10
@@ -263,7 +268,7 @@ def test_the_search_displaces_as_little_as_possible(check, displaced):
             raise error
         return Experiment()
 
-    fitted = Recipe.read(table, {}, "file").give_way(build_by_rules, Path())
+    fitted = Recipe.read(table, {}, "file", defaults()).give_way(build_by_rules, Path())
     assert chosen.keys() - fitted.chosen.keys() == displaced
 
 

@@ -22,7 +22,6 @@ FILES = (
     'model.kind = "net:build"\nmodel.width = 3',
     'radio.profile = "ble"\n[[attack]]\nkind = "sign_flip"\ndevices = [1]',
     'training.loop = "script"',
-    "training.local_rounds = 2",  # a former name
     '[[stage]]\nname = "first"',
 )
 """Each takes its own path through the overrides."""

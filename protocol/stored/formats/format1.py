@@ -1,18 +1,15 @@
-"""Converts events and results of format 1; `protocol/experiment/files/former.py` does so for its settings."""
+"""Converts the events and results of the first release, which have other names."""
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import starmap
 from math import cbrt
 from pathlib import Path
-from typing import Any, TypeAlias
 
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.former import current_key, current_value, migrate
 from protocol.radio.hardware import fleet
-
-Object: TypeAlias = dict[str, Any]
-"""An object of JSON or TOML, before its reader has checked it."""
+from protocol.stored.formats.settings import FIRST_RELEASE, RENAMED_KEYS, Object, convert_settings, renamed
 
 _EVENT_NAMES = {
     "started": {"scheme": "radio"},
@@ -24,28 +21,29 @@ _CALIBRATION_BATCHES = 3
 _DAMAGED = (ValueError, LookupError, TypeError, AttributeError, ArithmeticError)
 
 
-def is_experiment(table: Object) -> bool:
-    """Say whether a stored experiment, which has all keys, is of this format."""
-    return isinstance(data := table.get("data"), dict) and "dataset" in data and "kind" not in data
+class LogConverter:
+    """Converts the lines of one event log, in their order."""
 
+    def __init__(self, experiment: Experiment) -> None:
+        self._experiment = experiment
+        self._num_samples: Sequence[int] = ()
 
-def events(lines: Iterable[bytes], experiment: Experiment) -> Iterator[bytes]:
-    """Convert the lines of an event log; a damaged one stays as it is, so that its reader names it."""
-    num_samples: Sequence[int] = ()
-    for line in lines:
+    def convert(self, line: bytes) -> bytes:
+        """Return a line in today's format. A damaged one stays as it is, so that its reader names it."""
         try:
             event = json.loads(line)
             event = _renamed(event, _EVENT_NAMES.get(event["kind"], {}))
             if event["kind"] == "started":
-                num_samples = event["num_samples"]
+                self._num_samples = event["num_samples"]
             elif event["kind"] == "report":
                 metrics = {name: event.pop(name) for name in ("accuracy", "test_loss")}
                 event["metrics"] = {name: value for name, value in metrics.items() if value is not None}
-                event["local_steps"] = _local_steps(event, experiment, num_samples[event["device"]])
+                event["local_steps"] = _local_steps(
+                    event, self._experiment, self._num_samples[event["device"]]
+                )
         except _DAMAGED:
-            yield line
-        else:
-            yield json.dumps(event).encode() + b"\n"
+            return line
+        return json.dumps(event).encode() + b"\n"
 
 
 def _local_steps(report: Object, experiment: Experiment, num_samples: int) -> int | None:
@@ -76,40 +74,52 @@ def is_summary(stored: Object) -> bool:
 
 def summary(stored: Object) -> Object:
     """Convert the content of a `summary.json`: the score of every task was accuracy."""
-    return stored | _renamed(stored, _SCORE_NAMES)
+    return stored | _renamed(stored, _SCORE_NAMES) if is_summary(stored) else stored
 
 
 def sweep(record: Object) -> Object:
-    """Convert the content of a `sweep.json`; raises ValueError if it is damaged."""
+    """Convert the content of a `sweep.json`; raises ValueError if it is damaged.
+
+    Releases up to 0.10 wrote the scores under their first names, too.
+    """
     with _expected_fields():
-        base = migrate(record["base"])
-        for section, name in (("graph", "file"), ("radio", "snr_file")):
-            if isinstance(table := base.get(section), dict) and name in table:
-                table[name] = Path(str(table[name])).name
-        return record | {
-            "base": base,
-            "keys": [current_key(key) for key in record["keys"]],
-            "points": [_result(point, "numbers") for point in record["points"]],
-            "cells": [_result(cell, "estimates") for cell in record["cells"]],
-        }
+        record = record if "score" in record else _with_current_settings(record)
+        points = [_with_scores(point, "numbers") for point in record["points"]]
+        cells = [_with_scores(cell, "estimates") for cell in record["cells"]]
+    return record | {"points": points, "cells": cells}
 
 
-def _result(point: Object, field: str) -> Object:
-    settings = {current_key(key): current_value(key, value) for key, value in point["settings"].items()}
-    return point | {
-        "settings": settings,
-        field: point[field] and point[field] | _renamed(point[field], _SCORE_NAMES),
-    }
+def _with_current_settings(record: Object) -> Object:
+    base = convert_settings(record["base"], FIRST_RELEASE)
+    for section, name in (("graph", "file"), ("radio", "snr_file")):
+        if isinstance(table := base.get(section), dict) and name in table:
+            table[name] = Path(str(table[name])).name
+    converted = record | {"base": base, "keys": [RENAMED_KEYS.get(key, key) for key in record["keys"]]}
+    for results in ("points", "cells"):
+        converted[results] = [
+            one | {"settings": dict(starmap(renamed, one["settings"].items()))} for one in record[results]
+        ]
+    return converted
+
+
+def _with_scores(result: Object, field: str) -> Object:
+    if not (numbers := result.get(field)):
+        return result
+    current = {name: value for name, value in numbers.items() if name not in _SCORE_NAMES}
+    return result | {field: _renamed(numbers, _SCORE_NAMES) | current}
 
 
 def bench(record: Object) -> Object:
-    """Convert the content of a `bench.json`; raises ValueError if it is damaged."""
+    """Convert the content of a `bench.json`; raises ValueError if it is damaged.
+
+    Releases up to 0.10 wrote the baseline under its first name, too.
+    """
     names = {"floor_wall_s": "baseline_wall_s"}
     with _expected_fields():
         sizes = [
             size | {"limits": [_renamed(one, names) for one in size["limits"]]} for size in record["sizes"]
         ]
-    return record | {"version": 2, "sizes": sizes}
+        return record | {"version": max(record["version"], 2), "sizes": sizes}
 
 
 def _renamed(fields: Object, names: dict[str, str]) -> Object:
@@ -121,4 +131,4 @@ def _expected_fields() -> Iterator[None]:
     try:
         yield
     except _DAMAGED as error:
-        raise ValueError("not of format 1") from error
+        raise ValueError("a field is missing or damaged") from error
