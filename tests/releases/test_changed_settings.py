@@ -130,7 +130,7 @@ def test_repeated_sweep_reads_the_file_with_the_defaults_that_began_it(study, ch
     assert sum(KEEPS in line for line in notes()) == 1
     assert finished == {run: contents(run) for run in finished}
     assert set(sweep.rounds.columns) & defaults().keys() == {"radio.snr_db", "seed"}
-    edit(file, "hidden = [4]")
+    edit(file, ", hidden = [4]")
     with pytest.raises(BadInput, match=r"another sweep \(model.hidden"):
         hearsay.sweep(file, swept, tune=tuned, tune_on="test", out=out, progress=False)
 
