@@ -64,6 +64,7 @@ from protocol.experiment.participation import learners
 from protocol.experiment.sized import with_sizes
 from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
+from protocol.host.storage.opened_files import watch_device
 from protocol.host.system import return_free_memory
 from protocol.random_streams import Purpose, sub_seed
 from protocol.stored.earlier_run import MISSING_MODEL_REMEDY
@@ -129,6 +130,8 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
     experiment = welcome.experiment
     device = welcome.device
     prepare_cuda(welcome)
+    if device_parts(experiment):
+        watch_device(Path(experiment.folder), Path(welcome.run_dir))
     prepare_custom_components(experiment)
     torch.set_num_threads(experiment.runtime.torch_threads)
     processor = select_processor(welcome, session.place.torchrun)

@@ -3,27 +3,42 @@
 import json
 import os
 from ast import literal_eval
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
 from functools import cache
 from hashlib import file_digest, sha256
 from math import inf
 from pathlib import Path
+from time import time_ns
 from typing import TypeAlias
 
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.folder.run_folder import SUMMARY, write_whole
+from node.host.cache import cache_folder
 from protocol.components.loader import file_of, unimported_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import by_section, custom_components, options_of
 from protocol.experiment.files.stages import last_stage
 from protocol.experiment.files.toml_file import files_read
 from protocol.host.notes import note
+from protocol.host.storage.opened_files import (
+    WRITTEN,
+    FileWatch,
+    Opening,
+    prefixes,
+    take_journal,
+    watching_thread,
+)
 from protocol.host.storage.run_files import EXPERIMENT
+from protocol.host.storage.user_folders import state_folder
 from protocol.stored.reading import read_object
 
 INPUTS = "inputs.json"
 MODELS = ("model.start_from", "task.teacher", "model.name", "data.encoder_model")
+OPENED = "opened"
+"""The key of the files that the point's code has read. For each file or folder in the project's folder, it
+has a hash and the names of the files that were read there."""
 MAX_HASHED_BYTES = 2**30
 """Larger inputs are compared by the sizes and modification times of their files."""
 Stamps: TypeAlias = tuple[tuple[Path, int, int, int], ...]
@@ -49,13 +64,31 @@ def find_inputs(experiment: Experiment, script: UserScript | None, folder: Path)
     return found | {key: path for key, path in existing.items() if path not in around}
 
 
+def find_project(experiment: Experiment, script: UserScript | None) -> Path | None:
+    """Return the folder in which the user's code runs; None for a point without such code."""
+    if script:
+        return script.folder.resolve()
+    return Path(experiment.folder).resolve() if custom_components(experiment) else None
+
+
 @contextmanager
-def recorded(inputs: dict[str, Path], folder: Path, planned_ns: int) -> Iterator[None]:
-    """Hash the inputs before a run, and store that in its folder after it; raises OSError or RunError."""
+def recorded(
+    inputs: dict[str, Path], folder: Path, planned_ns: int, project: Path | None = None
+) -> Iterator[None]:
+    """Hash the inputs before a run, and store that in its folder after it; raises OSError or RunError.
+
+    project: the folder below which the files that the run reads are hashed, too.
+    """
     before = {key: _stamps(path) for key, path in inputs.items()}
     hashes = {key: _hash(inputs[key], stamps) for key, stamps in before.items()}
-    yield
-    read: dict[str, str | tuple[str, int]] = {}
+    started_ns = time_ns()
+    openings: list[Opening] = []
+    with watching_thread(FileWatch(project, folder, openings.append)) if project else nullcontext():
+        yield
+    read: dict[str, object] = {}
+    if project:
+        ignored = [*inputs.values(), cache_folder(), state_folder()]  # inputs have entries of their own
+        read[OPENED] = _hash_opened(project, [*openings, *take_journal(folder)], ignored, started_ns)
     for key, path in inputs.items():
         if key in MODELS or _stamps(path) == before[key]:
             read[key] = hashes[key]
@@ -91,6 +124,40 @@ def has_same_inputs(inputs: dict[str, Path], folder: Path, moved: Callable[[str]
     return True
 
 
+def has_same_opened_files(project: Path | None, folder: Path) -> bool:
+    """Say whether the files that a point's code has read are unchanged; raises OSError or ValueError."""
+    if project is None or not (folder / INPUTS).exists():
+        return True
+    for top, (digest, names) in read_object(folder / INPUTS).get(OPENED, {}).items():
+        if digest != _hash(project, _stamps_of(project / name for name in names)):
+            note(f"{folder.parent}: the content of {top} has changed, so finished points run again")
+            return False
+    return True
+
+
+def _hash_opened(
+    project: Path, openings: list[Opening], ignored: list[Path], started_ns: int
+) -> dict[str, tuple[str, list[str]]]:
+    """Return the entry OPENED for the files that a run has read and never written."""
+    # `torch.save` has no audit event, so a file that was new when it was read counts as written, too.
+    now_ns = time_ns()
+    written = {path for path, time in openings if time == WRITTEN or started_ns <= time <= now_ns}
+    elsewhere = prefixes(*ignored)
+    times_read: defaultdict[str, set[tuple[Path, int]]] = defaultdict(set)
+    for path, modified_ns in openings:
+        file = Path(path)
+        is_input = path not in written and not f"{path}/".startswith(elsewhere) and not file.is_dir()
+        if is_input and file.is_relative_to(project):
+            times_read[file.relative_to(project).parts[0]].add((file, modified_ns))
+    entry = {}
+    for top, read in sorted(times_read.items()):
+        stamps = _stamps_of({file for file, _ in read})
+        is_as_read = read == {(file, modified_ns) for file, _, modified_ns, _ in stamps}
+        names = [str(file.relative_to(project)) for file, *_ in stamps]
+        entry[top] = _hash(project, stamps) if is_as_read else "changed during the run", names
+    return entry
+
+
 def _moved_key(key: str, moved: Callable[[str], str]) -> str:
     is_argument = key.startswith(("'", '"'))
     return ascii(moved(literal_eval(key))) if is_argument else moved(key)
@@ -102,6 +169,10 @@ def _stamps(path: Path) -> Stamps:
         files = [*run.glob("device-*.safetensors"), *run.glob("*.py"), run / EXPERIMENT]
     else:
         files = [path, *(one for one in _files_in(path) if one.suffix != ".pyc")]
+    return _stamps_of(files)
+
+
+def _stamps_of(files: Iterable[Path]) -> Stamps:
     found = ((file, file.stat()) for file in sorted(files) if os.access(file, os.R_OK) and file.is_file())
     return tuple((file, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for file, one in found)
 
