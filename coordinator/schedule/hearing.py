@@ -11,21 +11,18 @@ from protocol.arrays import Bools
 from protocol.components.loader import short
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import method_of
-from protocol.link.access.round_slots import CHOSEN_KINDS
 from protocol.link.quality import interference_matters, worst_case_warning
 from protocol.topology.places import mean_snrs_vary
 
 _NUM_ROUNDS = 4
 """Rounds that are checked if devices move or links change, evenly spread over the run."""
-_MAX_DEVICES = 128
-"""Devices that are checked with sensing by the graph; all pairs of thousands would take minutes."""
 _MIN_SHORT_SHARE = 0.05
 """Measured traces always have a few fleeting contacts, which hardly change a result."""
 
 
 def hearing_warnings(grid: SlotGrid) -> list[str]:
     """Return a warning for each way in which the graph does not fit the radios."""
-    return [*_short_contacts(grid), *_wrong_ranges(grid), *_unknown_senders(grid), *_bypassed_channel(grid)]
+    return [*_short_contacts(grid), *_weak_links(grid), *_unknown_senders(grid), *_bypassed_channel(grid)]
 
 
 def _bypassed_channel(grid: SlotGrid) -> Iterator[str]:
@@ -86,50 +83,35 @@ def _short_contacts(grid: SlotGrid) -> Iterator[str]:
         )
 
 
-def _wrong_ranges(grid: SlotGrid) -> Iterator[str]:
-    """Yield a warning if the graph hides devices in range, or links devices that are out of range."""
-    experiment, radio = grid.experiment, grid.experiment.radio
-    if not radio.contends or not grid.network.max_degree:
+def _weak_links(grid: SlotGrid) -> Iterator[str]:
+    """Yield a warning if the graph links devices that cannot detect each other's packets."""
+    if not grid.experiment.radio.senses_power or not grid.network.max_degree:
         return
-    all_hear = experiment.aggregation.kind == "server" or experiment.graph.kind in CHOSEN_KINDS
-    # A given SNR or error rate and a trace say nothing about devices without a link.
-    if not radio.senses_power and (all_hear or radio.snr in ("given", "trace", "none")):
-        return
-    sensitivity = grid.received_power.sensitivity
-    number = experiment.devices if radio.senses_power else min(experiment.devices, _MAX_DEVICES)
-    among = f"among the first {number} devices, " * (number < experiment.devices)
-    for round_, linked, active in _links(grid, number):
-        snrs = grid.received_power.mean_snrs(round_, range(number))
+    receivable = grid.received_power.sensitivity.receivable
+    for round_, linked in _links(grid):
+        snrs = grid.received_power.mean_snrs(round_, range(grid.experiment.devices))
         if grid.of_gossip.has_ideal_downlink:
             linked[SERVER] = False
         when = f" in round {round_}" if round_ else ""
-        if radio.senses_power and (weak := linked & (snrs < sensitivity.receivable)).any():
+        if (weak := linked & (snrs < receivable)).any():
             yield (
                 f"radio.sensing = power: {_pairs(weak)} are linked{when}, but their mean SNR is below the "
-                f"{10 * np.log10(sensitivity.receivable):.3g} dB that a receiver needs to detect a packet; "
+                f"{10 * np.log10(receivable):.3g} dB that a receiver needs to detect a packet; "
                 "strengthen these links, or lower radio.contention.detection_snr_db and capture_db"
             )
             return
-        hidden = ~linked & np.outer(active, active) & (snrs >= sensitivity.audible)
-        if not radio.senses_power and hidden.any():
-            yield (
-                f"radio.sensing = graph: {among}{_pairs(hidden)} would hear each other{when}, but the graph "
-                "hides them, so they neither sense nor disturb each other; set radio.sensing = power"
-            )
-            return
 
 
-def _links(grid: SlotGrid, size: int) -> Iterator[tuple[int, Bools, Bools]]:
-    """Yield some rounds, with the adjacency matrix of the first devices, and which of them have any link."""
+def _links(grid: SlotGrid) -> Iterator[tuple[int, Bools]]:
+    """Yield some rounds, each with its adjacency matrix."""
     experiment, rounds = grid.experiment, grid.network.rounds
     number = min(experiment.rounds, MAX_ROUNDS) if mean_snrs_vary(experiment) else 1
     number = len(rounds.of_run) if rounds else number
     for round_ in range(0, number, -(-number // _NUM_ROUNDS)):
-        pairs = rounds.of_run[round_].pairs if rounds else np.array(grid.network.graph.edges)
-        a, b = pairs[(pairs < size).all(axis=1)].T
-        linked = np.zeros((size, size), np.bool_)
+        a, b = (rounds.of_run[round_].pairs if rounds else np.array(grid.network.graph.edges)).T
+        linked = np.zeros((experiment.devices, experiment.devices), np.bool_)
         linked[a, b] = linked[b, a] = True
-        yield round_, linked, np.isin(range(size), pairs)
+        yield round_, linked
 
 
 def _pairs(chosen: Bools) -> str:

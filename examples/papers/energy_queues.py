@@ -36,7 +36,7 @@ if __name__ == "__main__":
         "training": {"local_steps": 5, "evaluate_every": 1},
         "aggregation": {"kind": "server", "server_trains": False, "downlink": "ideal"},
         "aggregation.round_deadline_air_s": 0.015,
-        "device": {"cycles_per_sample": "auto", "idle_power_w": 0.0},
+        "device": {"cycles_per_sample": "auto", "idle_power_w": 0.0, "tx_circuit_power_w": 0.0},
         "radio": {"access": "parallel", "modulation": "shannon", "rate": "adaptive"},
         "policy": {"kind": by_queues, "allowance_j": 9e-5},
         "transport.kind": "memory",

@@ -54,7 +54,7 @@ if __name__ == "__main__":
             "rounds": 2 if quick else 80,
             "model.kind": "mlp",
             "training": {"local_steps": 1, "learning_rate": 0.05},
-            "device.cycles_per_sample": "auto",
+            "device": {"cycles_per_sample": "auto", "tx_circuit_power_w": 0.0},
             "radio.grid": "fitted",
             "transport.kind": "memory",
         },

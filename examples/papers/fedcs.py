@@ -37,6 +37,7 @@ if __name__ == "__main__":
         "device": {"cycles_per_sample": "auto", "cpu_hz": {"low": 2e7, "high": 2e8}},
         "radio": {"modulation": "shannon", "rate": "adaptive", "spectral_efficiency": 0.1},
         "radio.tx_power_dbm": -14.0,
+        "radio.grid": "continuous",
         "transport.kind": "memory",
     }
     variants = {"FedLim": {"policy.kind": "random"}, "FedCS": {"policy.kind": fedcs}}

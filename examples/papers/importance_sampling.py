@@ -47,6 +47,7 @@ if __name__ == "__main__":
         "device.cycles_per_sample": "auto",
         "radio": {"modulation": "shannon", "rate": "adaptive", "spectral_efficiency": 0.01},
         "radio.tx_power_dbm": -20.0,
+        "radio.grid": "continuous",
         "policy.kind": by_importance,
         "transport.kind": "memory",
     }

@@ -56,7 +56,7 @@ if __name__ == "__main__":
         "device.cycles_per_sample": "auto",
         "training": {"local_steps": 5, "learning_rate": 0.5},
         "graph": {"kind": sample_matchings, "changes": True, "weights": "given"},
-        "radio": {"cast": "unicast", "snr_db": 30},
+        "radio": {"cast": "unicast", "snr_db": 30, "grid": "continuous"},
     }
     variants = {"all links": optimised(1.0), "MATCHA, budget 0.5": optimised(0.5)}
     seeds = [101] if quick else [101, 102, 103]

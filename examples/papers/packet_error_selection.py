@@ -38,10 +38,10 @@ if __name__ == "__main__":
         "model": {"kind": "mlp", "hidden": [32]},
         "training": {"local_steps": 5, "device_weights": "samples", "evaluate_every": 1},
         "aggregation": {"kind": "server", "participation": 0.25},
-        "radio.tx_power_dbm": -14.0,
+        "radio": {"tx_power_dbm": -14.0, "grid": "continuous"},
         "codec.packet_bytes": 2048,
         "resources.devices_per_process": "auto",
-        "device.cycles_per_sample": "auto",
+        "device": {"cycles_per_sample": "auto", "tx_circuit_power_w": 0.0},
     }
     variants = {"random": {"policy.kind": "random"}, "by packet error": {"policy.kind": by_packet_error}}
     seeds = [101] if quick else [101, 102, 103]

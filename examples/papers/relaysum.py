@@ -86,7 +86,6 @@ COMMON = {
     "model.kind": zero_model,
     "task.kind": LeastSquares,
     "training": {"local_steps": 1, "batch_size": 10, "evaluate": "mean"},
-    "device.cycles_per_sample": "auto",
     "radio.kind": "ideal",
     "transport.kind": "memory",
 }

@@ -8,8 +8,8 @@ from coordinator.results.history.history import history
 from coordinator.results.log.event_log import read_events
 from protocol.errors import BadInput
 from protocol.experiment.base.limits import MAX_ROUNDS
+from protocol.experiment.cycles import FLOPS_PER_PARAMETER
 from protocol.experiment.experiment import Experiment
-from protocol.host.notes import note
 from protocol.wire.node_calls import Description
 
 USUAL_ROUNDS = 100
@@ -48,13 +48,12 @@ class ScriptSize:
                 "codec.parameters: a frame then depends on the tensors of the script's model; leave it out, "
                 "and plan with the parameters of one frame"
             )
-        if experiment.device.cycles_per_sample == "auto":
-            note("device.cycles_per_sample = auto: the plan of a script omits computing; set a number")
         return Description(
             num_parameters=self.num_parameters,
             num_exchanged=self.num_parameters,
             num_statistics=self.num_statistics,
             parameters_norm_sq=0.0,
+            flops_per_sample=FLOPS_PER_PARAMETER * self.num_parameters,
             num_train=0,
             num_test=0,
             samples_per_class=((experiment.training.batch_size,),) * experiment.devices,

@@ -192,16 +192,16 @@ class AnalogLink:
             return []
         shares, size = scale.payload.view("<f4"), self._block_values
         heard = np.isfinite(shares) & (shares >= 0)
-        used = 0.0
-        if heard.any():
+        if not (shares == LATE).any():  # a silent sender, too, powers its circuits and exchanges norms
             sizes = np.full(self._num_blocks, size)
             sizes[-1] = self._layout.num_values - (self._num_blocks - 1) * size
             used = float(np.sum(np.where(heard, shares, 0) * sizes))
-            joules = self._radio.tx_power_w * access.symbols_airtime_s(used)
+            circuit_w = self._radio.hardware.tx_circuit_power_w
+            joules = (self._radio.tx_power_w - circuit_w) * access.symbols_airtime_s(used)
+            joules += circuit_w * access.symbols_airtime_s(self._layout.num_values)
             self._radio.ledger.transmit(
                 (device,), access.symbols_airtime_s(int(sizes[heard].sum())), joules=joules
             )
-        if not (shares == LATE).any():  # a silent sender, too, sends norms and receives an answer
             self._radio.ledger.transmit((device,), self._norms_s() + self._statistics_s)
             self._radio.ledger.receive(device, self._norms_s())
             self._radio.ledger.note_side_information(sent_s=self._norms_s(), received_s=self._norms_s())

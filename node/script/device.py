@@ -15,6 +15,7 @@ from node.control.control import Leave, as_failed
 from node.control.supervisor import Supervisor
 from node.custom_components import try_averaging_parts
 from node.host.processor import name_processors
+from node.learning.model.flops import estimate_flops
 from node.learning.model.roles import named_tensors
 from node.life_cycle import accept_run, has_returned, require_exchange, take_part
 from node.records.outputs import save_parameters
@@ -125,6 +126,7 @@ def _run_script(
         processor=ranks.processor if ranks else name_processors(p.device for p in model.joined.parameters()),
         num_samples=size,
         score=arguments.score,
+        flops_per_sample=estimate_flops(model.joined),  # for planning, since no step has been counted yet
         optimiser=custom_optimiser,
         frozen_hash=model.frozen.hash,
         tensors=model.layout(),
@@ -144,7 +146,7 @@ def _run_script(
             checks = Checks(experiment, model, with_wrappers(optimiser), welcome.device, group=all_ranks)
         stack.callback(checks.remove)
         num_ranks = ranks.group.size if ranks else 1
-        costs = StepCosts(welcome.experiment, model.joined, num_ranks, is_site=place.is_site)
+        costs = StepCosts(welcome.experiment, model.joined, num_ranks)
         stack.callback(costs.stop)
         hook = _create_hook(experiment, model, optimisers, ranks)
         learned = model.roles.shared + model.roles.local
@@ -283,8 +285,7 @@ def _as_agreed(
 ) -> Experiment:
     """Return the experiment for the optimiser of all devices; raises BadInput if this one does not fit."""
     agreed = start.optimiser or own
-    # With `auto`, all plan without computing, as the coordinator does: no step has been counted yet.
-    experiment = with_optimiser(with_flops(experiment, 0.0), agreed)
+    experiment = with_optimiser(with_flops(experiment, start.flops_per_sample), agreed)
     if own.unsteady and experiment.correction == "exact_diffusion":
         raise BadInput(
             f"hearsay.join: the run corrects for SGD at a constant rate, and this script has {own.unsteady}; "

@@ -130,7 +130,7 @@ class PersonalModels:
         if experiment.model.start_from:
             return {}
         scaling = dict(inputs) if experiment.data.standardise else {}
-        if experiment.scales_labels:
+        if experiment.scales_labels and self._schema.label_scaling:
             scaling |= output_scaling(self._share.train, label_scaling(experiment, self._schema))
         return scaling
 

@@ -11,10 +11,13 @@ from math import ceil
 
 from protocol.experiment.base.per_device import PerDevice, numbers
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.sections.radio import USUAL_CYCLES, Device
+from protocol.experiment.sections.radio import Device
 from protocol.experiment.sized import sizes_of
 from protocol.theory.caps import Budget
 from protocol.theory.frequency import Processor, deadline_frequency, energy_optimal_hz
+
+_UNCOUNTED_CYCLES = 2e6
+"""Stands for `auto` until `with_flops` replaces it; before that, only radios and frequencies are read."""
 
 
 class Drawn(IntEnum):
@@ -106,12 +109,8 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
         return list(numbers(quantity, num_devices, seed=experiment.seed, which=which))
 
     training = experiment.training
-    # Until `with_flops` has replaced it, only radios and clock frequencies are read.
-    cycles = USUAL_CYCLES if device.cycles_per_sample == "auto" else device.cycles_per_sample
-    radiating = Device(
-        tx_circuit_power_w=0.0, amplifier_efficiency=1.0
-    )  # analog radios pay what they radiate
-    sender = device if experiment.radio.kind == "digital" else radiating
+    cycles = _UNCOUNTED_CYCLES if device.cycles_per_sample == "auto" else device.cycles_per_sample
+    circuit_w = device.rx_power_w if device.tx_circuit_power_w == "auto" else device.tx_circuit_power_w
     share_j = budget.run_joules / num_devices
     sizes = list(sizes_of(experiment) or (training.batch_size,) * num_devices)
     sizes[: experiment.aggregation.num_base_stations] = [0] * experiment.aggregation.num_base_stations
@@ -127,8 +126,8 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
             local_steps=training.steps_per_round(size) if size else 0,
             budget_j=share_j if budget.recharges else min(joules, share_j),
             budget_air_s=min(seconds, budget.run_seconds),
-            tx_circuit_power_w=sender.tx_circuit_power_w,
-            amplifier_efficiency=sender.amplifier_efficiency,
+            tx_circuit_power_w=circuit_w,
+            amplifier_efficiency=device.amplifier_efficiency if experiment.radio.kind == "digital" else 1.0,
         )
         for cpu_hz, cycles_per_sample, switched_capacitance, tx_power_dbm, joules, seconds, size in zip(
             of_each(device.cpu_hz, Drawn.CPU_HZ),

@@ -26,7 +26,6 @@ from node.host.process_info import SHARED_PROCESS
 from node.transport.transport import Transport
 from node.workloads.data.datasets import forget_data
 from protocol.errors import RunError
-from protocol.experiment.cycles import needs_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.overrides import with_overrides
 from protocol.wire.messages.base import pack
@@ -281,14 +280,9 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
         patch.setattr("node.connecting.ZmqTransport.open", opened)
         # Custom components stay in their files: there is no run folder with copies.
         patch.setattr("node.life_cycle.with_custom_components_from_disk", lambda welcome, _: welcome)
-        # Devices share a process, and so the data; any other count of operations only feeds a warning.
+        # Devices share a process, and so the data.
         patch.setattr("node.assembly.forget_data", lambda: None)
         patch.setattr("node.assembly.return_free_memory", lambda: None)
-        for module in ("node.workloads.trial", "node.script.costs"):
-            patch.setattr(
-                f"{module}.needs_flops",
-                lambda it: it.device.cycles_per_sample == "auto" and needs_flops(it),
-            )
 
         sessions = {}
         patch.setattr("hearsay.peer._find_run", lambda *_, **__: (nullcontext(sessions[get_ident()]), None))

@@ -6,7 +6,6 @@ from math import isfinite
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals, LinkTotals
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.inactive import inactive
 from protocol.experiment.participation import SERVER, num_chosen
 from protocol.wording import name_devices
 
@@ -76,14 +75,10 @@ def _late_clients(experiment: Experiment, always_late: Sequence[int]) -> Iterato
     aggregation, num_clients = experiment.aggregation, experiment.devices - 1
     key = "staleness_rounds" if aggregation.staleness_rounds else "round_deadline_air_s"
     effect = "nothing is federated" if len(always_late) == num_clients else "the model ignores their data"
-    can_fit = key == "round_deadline_air_s" and experiment.radio.grid == "continuous"
-    can_fit &= not experiment.has_decisions  # which has no slots
-    fit = ', or set radio.grid = "fitted"' * (can_fit and inactive(experiment, "radio.grid") is None)
     setting = f"aggregation.{key} = {getattr(aggregation, key):g}"
     if experiment.has_server_deadline:
         setting = f"runtime.round_deadline_wall_s = {experiment.runtime.round_deadline_wall_s:g}"
-        fit = ""
     yield (
         f"{setting}: {len(always_late)} of {num_clients} clients are "
-        f"always late ({name_devices(always_late)}), so {effect}; raise it{fit}"
+        f"always late ({name_devices(always_late)}), so {effect}; raise it"
     )

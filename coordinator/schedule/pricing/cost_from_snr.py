@@ -8,7 +8,7 @@ import numpy as np
 
 from coordinator.network.network import Network
 from coordinator.schedule.pricing.cost_model import CostModel
-from coordinator.schedule.pricing.frames import Cast, LinkSnrs, SimulatedLinks, powers_w
+from coordinator.schedule.pricing.frames import Cast, LinkSnrs, SimulatedLinks, circuit_shares, powers_w
 from coordinator.schedule.pricing.segmentation import Segmentation, symbols_at
 from coordinator.schedule.pricing.simulation import AggregationSimulation, Frames
 from coordinator.schedule.routes.costs import AckCosts, Cost, LinkCosts
@@ -159,6 +159,7 @@ class CostFromSnr:
         together = radio.analog.superposition == "over_the_air"
         largest = needs.max(axis=0, initial=0.0) if together else needs
         shares = np.divide(needs, largest, out=np.zeros_like(needs), where=needs > 0)
+        shares += (1 - shares) * circuit_shares(self.inputs.experiment)[:, None]
         at_once = senders if together else np.ones_like(senders)
         free = np.zeros_like(snrs_db)
         return LinkCosts(

@@ -45,6 +45,11 @@ _RARE = 1e-6
 """Share of frames below which further attempts are ignored."""
 
 
+def circuit_shares(experiment: Experiment) -> Floats:
+    """Return the share of each device's full power for sending that it draws however weak its signal is."""
+    return np.array([own.tx_circuit_power_w / own.tx_power_w for own in fleet(experiment)])
+
+
 def powers_w(experiment: Experiment) -> tuple[Floats, Floats]:
     """Return the power of each device while it sends, and while it receives."""
     devices = fleet(experiment)

@@ -8,6 +8,13 @@ from typing import Any
 import torch
 from torch.utils.flop_counter import FlopCounterMode
 
+from protocol.experiment.cycles import FLOPS_PER_PARAMETER
+
+
+def estimate_flops(module: torch.nn.Module) -> float:
+    """Return the operations per sample of a training step that is not counted."""
+    return float(FLOPS_PER_PARAMETER * sum(one.numel() for one in module.parameters() if one.requires_grad))
+
 
 def count_flops(work: Callable[[], object]) -> int:
     """Return the operations of a call, by torch's counter."""

@@ -11,8 +11,8 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 
 LAYER = "label_scaling"
-SCALES = f"{LAYER}.scales"
-"""A tensor that only models with this layer have."""
+CENTRES, SCALES = f"{LAYER}.centres", f"{LAYER}.scales"
+"""Tensors that only models with this layer have."""
 
 
 class LabelScaling(nn.Module):
@@ -41,10 +41,9 @@ def label_scaling(experiment: Experiment, schema: Schema) -> list[tuple[float, f
     """Return the centre and the scale of each output of a regression; raises BadInput."""
     if not schema.label_scaling:
         key = "data.schema_from" if experiment.data.schema_from else "model.start_from"
-        remedy = ", or set model.scale_labels = false" if experiment.model.scale_labels else ""
         raise BadInput(
             f"model.kind = {experiment.model.kind}: needs the scaling of the labels, which the schema of "
-            f"{key} lacks; name a run with this model{remedy}"
+            f"{key} lacks; name a run with this model"
         )
     offsets = schema.labels.offsets or (0.0,) * len(schema.label_scaling)
     return [

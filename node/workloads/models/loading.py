@@ -9,7 +9,7 @@ from safetensors import SafetensorError, safe_open
 from torch import nn
 
 from node.learning.model.flat_model import FlatModel
-from node.learning.model.label_scaling import SCALES
+from node.learning.model.label_scaling import CENTRES, SCALES
 from node.learning.model.model_file import FROZEN_HASH
 from node.learning.model.names import state_dict_names
 from node.learning.model.own_scaling import add_own_scaling_, own_scaling_in
@@ -39,6 +39,8 @@ def load_model_(model: FlatModel, file: Path, *, without: Collection[str] = ()) 
     add_own_scaling_(model.module, own_scaling_in(saved))
     frozen_hash = metadata.get(FROZEN_HASH)
     tensors, frozen = named_tensors(model.module), set(model.roles.frozen)
+    if SCALES in tensors and SCALES not in saved:  # its outputs already have the units of the labels
+        saved |= {CENTRES: torch.zeros_like(tensors[CENTRES]), SCALES: torch.ones_like(tensors[SCALES])}
     for name, tensor in tensors.items():
         if name in without:
             continue
@@ -48,9 +50,8 @@ def load_model_(model: FlatModel, file: Path, *, without: Collection[str] = ()) 
         if is_needed if found is None else found.shape != tensor.shape and not may_grow:
             there = "is missing" if found is None else f"has the shape {tuple(found.shape)}"
             raise BadInput(f"{file}: {name} {there}, and the model needs {tuple(tensor.shape)}")
-    if (SCALES in saved) != (SCALES in tensors):
-        setting = f"model.scale_labels = {SCALES in saved}".lower()
-        raise BadInput(f"{file}: was trained with {setting}; use the model settings of its run")
+    if SCALES in saved and SCALES not in tensors:
+        raise BadInput(f"{file}: was trained with model.scale_labels = true; use the settings of its run")
     if frozen_hash not in (None, model.frozen.hash):
         raise BadInput(
             f"{file}: was trained with different frozen weights; use the model settings of its run"

@@ -314,7 +314,7 @@ class Model(Section):
     """Normalisation: `group` for GroupNorm after each layer, or `none`. There are 4 groups, or 1 if the
     channels are not a multiple of 4 or the layer has fewer than 16 values."""
     scale_labels: Annotated[bool, When("kind = mlp", "task.kind = regression", "data.standardise = true")] = (
-        False
+        True
     )
     """Whether the model scales the labels of a regression, as `tabular` always does. Training then does not
     depend on their unit."""

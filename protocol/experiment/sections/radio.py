@@ -13,7 +13,7 @@ from pydantic import Field
 from protocol.experiment.base.condition import FILE, When
 from protocol.experiment.base.custom_component import Options, OrCustom, is_custom, thaw
 from protocol.experiment.base.per_device import Each, PerDevice, least
-from protocol.experiment.base.section import NumberOrFile, OrFile, Section
+from protocol.experiment.base.section import NumberOrFile, OrAuto, OrFile, Section
 from protocol.experiment.sections.contention import Contention
 from protocol.experiment.sections.phy import PhySection, ofdm_code_rate
 from protocol.theory.fading_distributions import Fading, FadingKind, survival_probability
@@ -196,21 +196,24 @@ class Radio(Section):
     access: Literal["tdma", "parallel", "aloha", "csma"] = "tdma"
     """Medium access (MAC). `tdma`: time slots from a graph colouring. `parallel`: orthogonal links that
     transmit simultaneously. `aloha`, `csma`: slotted ALOHA and CSMA/CA, in which packets can collide."""
-    sensing: Annotated[Literal["graph", "power"], When("access = csma|aloha", _HAS_SNR)] = "graph"
+    sensing: Annotated[Literal["graph", "power"], When("access = csma|aloha", _HAS_SNR)] = "power"
     """Which devices sense and disturb each other in random access. `power`: all, by their received power,
-    with capture. `graph`: only neighbours, and any overlap destroys a packet."""
+    with capture. `graph`: only neighbours, and any overlap destroys a packet. It is the default where `power`
+    is ruled out, as by the number of devices."""
     grid: Annotated[
         Literal["continuous", "fitted"],
         When(
             "access = tdma",
             "aggregation.staleness_rounds = 0",
+            "aggregation.overlap_steps = 0",
             "training.local_steps != adaptive or training.local_epochs != 0",
             "device.frequency = fixed",
             "device.compute = modelled",
+            also=("continuous", "aggregation.overlap_steps != 0"),
         ),
-    ] = "continuous"
-    """Timing of superframes. `continuous`: they follow each other without gaps, so a device waits for the
-    next one after computing. `fitted`: they leave room for computing."""
+    ] = "fitted"
+    """Timing of superframes. `fitted`: they leave room for computing. `continuous`: they follow each other
+    without gaps, so a device waits for the next one after computing."""
     duty_cycle: Annotated[float, Field(ge=1e-6, le=1)] = 1.0
     """Maximum fraction of time that a device transmits. It must be 1 with `access = "parallel"`."""
     shared_bandwidth: Annotated[bool, When("access = parallel")] = False
@@ -417,9 +420,6 @@ class Mobility(Section):
             )
 
 
-USUAL_CYCLES = 2e6
-
-
 class Device(Section):
     """The time and energy model of a device. The defaults describe a small single-board computer."""
 
@@ -435,9 +435,9 @@ class Device(Section):
         PerDevice | Literal["auto"],
         Each(ge=0, le=1e15, word="auto"),
         When("compute = modelled or aggregation.kind = auto"),
-    ] = USUAL_CYCLES
+    ] = "auto"
     """Processor cycles per sample and local step. `auto` derives them from the floating-point operations that
-    PyTorch counts."""
+    PyTorch counts; where it counts none, a sample takes 6 operations per trained parameter."""
     flops_per_cycle: Annotated[float, Field(ge=1e-3, le=1e9), When("cycles_per_sample = auto")] = 1.0
     """Floating-point operations per processor cycle."""
     switched_capacitance: Annotated[PerDevice, Each(ge=0, le=1e-15), When("runtime.clock != wall")] = 1e-28
@@ -446,8 +446,11 @@ class Device(Section):
     """Source of the computing time. `modelled`: cycles divided by frequency. `measured`: processor time on
     this host, which needs one PyTorch thread and differs between runs. `wall`: the wall-clock time between
     exchanges, with any waiting for a GPU or a disk; it needs the paced clock."""
-    tx_circuit_power_w: Annotated[float, Field(ge=0, le=1000), When("radio.kind = digital", _PRICED)] = 0.0
-    """Circuit power P_c in watts while transmitting, in addition to the amplifier and `idle_power_w`."""
+    tx_circuit_power_w: Annotated[
+        OrAuto[Annotated[float, Field(ge=0, le=1000)]], When("radio.kind != ideal", _PRICED)
+    ] = "auto"
+    """Circuit power P_c in watts while transmitting, in addition to the amplifier and `idle_power_w`. `auto`
+    is `rx_power_w`. An analog sender draws it for its whole turn, also in blocks in which it is silent."""
     amplifier_efficiency: Annotated[float, Field(ge=0.001, le=1), When("radio.kind = digital", _PRICED)] = 1.0
     """Efficiency eta of the amplifier, the radiated power divided by the power drawn."""
     rx_power_w: Annotated[float, Field(ge=0, le=1000), When("radio.kind != ideal", _PRICED)] = 0.05

@@ -19,7 +19,7 @@ class Validation(Section):
     """Number of rounds between validations. The last round is always validated."""
     patience_rounds: Annotated[int, Field(ge=0)] = 30
     """Number of rounds without a lower validation loss after which all devices stop. 0 runs all rounds."""
-    cap_loss: Annotated[bool, When("task.kind = classification|multilabel")] = False
+    cap_loss: Annotated[bool, When("task.kind = classification|multilabel")] = True
     """Robust validation loss. Whether a sample's loss counts only up to ln(5 * number of classes), so that a
     few confident errors do not decide the best round."""
     verdict: bool = False

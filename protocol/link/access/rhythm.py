@@ -119,7 +119,7 @@ def has_room(experiment: Experiment) -> bool:
         experiment.radio.grid == "fitted"
         and experiment.runtime.clock != "wall"
         and not experiment.training.is_adaptive
-        and not experiment.aggregation.staleness_rounds
+        and not (experiment.aggregation.staleness_rounds or experiment.overlap_steps)
         and (experiment.device.frequency, experiment.device.compute) == ("fixed", "modelled")
     )
 

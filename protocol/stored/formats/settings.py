@@ -53,7 +53,14 @@ FORMER_DEFAULTS: Mapping[Release, Mapping[str, object]] = {
         "runtime.coordinator_grace_s": 5.0,
         "runtime.restarts": 0,
     },
-    Release(0, 10): {},
+    Release(0, 10): {
+        "device.cycles_per_sample": 2e6,
+        "device.tx_circuit_power_w": 0.0,
+        "model.scale_labels": False,
+        "radio.grid": "continuous",
+        "radio.sensing": "graph",
+        "validation.cap_loss": False,
+    },
 }
 """The defaults that changed after each release, with the values that they had until then.
 

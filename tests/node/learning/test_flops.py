@@ -7,8 +7,6 @@ from torch.nn.functional import scaled_dot_product_attention
 
 from node.commands.describe import describe
 from node.learning.model.flops import count_flops
-from protocol.errors import BadInput
-from protocol.experiment.cycles import cycles_warnings
 from protocol.experiment.experiment import Experiment
 from tests.support.rehearsal import experiment_of, rehearse
 
@@ -34,35 +32,11 @@ def test_a_step_has_six_operations_for_each_product(layer, shape, products):
 
 def test_auto_costs_what_the_model_costs():
     settings = {"devices": 2, "rounds": 1, "model": {"kind": "mlp", "hidden": []}}
-    auto = experiment_of(**settings, device={"cycles_per_sample": "auto", "flops_per_cycle": 2})
+    auto = experiment_of(**settings, device={"flops_per_cycle": 2})
     flops = 4 * auto.data.num_features * auto.data.num_classes  # the input needs no gradient
     assert describe(auto).flops_per_sample == flops
     by_hand = experiment_of(**settings, device={"cycles_per_sample": flops / 2})
     assert rehearse(auto).ledgers() == rehearse(by_hand).ledgers()
-
-
-def test_only_a_default_that_is_far_off_gets_a_warning():
-    counted = (0, 1e5, 3e5, 1e7, 3e7)
-    warned = [bool(cycles_warnings(Experiment(), flops, wants_costs=True)) for flops in counted]
-    assert warned == [False, True, False, False, True]
-    assert not cycles_warnings(Experiment(device={"cycles_per_sample": 5}), 3e7)
-
-
-@pytest.mark.parametrize(
-    ("settings", "matters"),
-    [
-        ({}, False),
-        ({"radio": {"snr": "none", "packet_loss": 0.2}, "aggregation": {"kind": "server"}}, False),
-        ({"budget": {"joules": 1}}, True),
-        ({"device": {"cpu_hz": 1e8}}, True),
-        ({"radio": {"bandwidth_hz": 1e5}}, True),
-        ({"aggregation": {"round_deadline_air_s": 1}}, True),
-        ({"aggregation": {"kind": "auto"}}, True),
-    ],
-)
-def test_a_small_model_gets_a_warning_only_if_costs_matter(settings, matters):
-    assert bool(cycles_warnings(Experiment(**settings), 1e4)) == matters
-    assert cycles_warnings(Experiment(**settings), 3e7)
 
 
 def own_model(folder, layers, **settings):
@@ -76,14 +50,16 @@ def test_trial_takes_a_lone_sample_as_training_does(tmp_path, monkeypatch):
     assert describe(experiment).flops_per_sample == 4 * 64 * 10
 
 
-def test_auto_does_not_make_computing_free(tmp_path, monkeypatch):
+def test_model_without_counted_operations_costs_six_for_each_parameter(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(BadInput, match="counts no FLOPs"):
-        describe(
-            own_model(
-                tmp_path, "Flatten(), PReLU(), AdaptiveAvgPool1d(10)", device={"cycles_per_sample": "auto"}
-            )
-        )
+    experiment = own_model(tmp_path, "Flatten(), PReLU(64), AdaptiveAvgPool1d(10)")
+    assert describe(experiment).flops_per_sample == 6 * 64
+
+
+def test_model_that_cannot_be_counted_costs_six_for_each_parameter(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("node.workloads.trial.count_flops", lambda _: 1 / 0)
+    assert describe(own_model(tmp_path, "Flatten(), Linear(64, 10)")).flops_per_sample == 6 * 650
 
 
 def test_task_draws_the_counted_batch_from_all_samples(tmp_path, monkeypatch):

@@ -10,7 +10,6 @@ from torch import nn
 from hearsay import join
 from node.learning.model.flops import count_flops, create_counter
 from node.script.costs import StepCosts, _observers
-from protocol.host.notes import take_warnings
 from tests.support.rehearsal import rehearse, scripted
 
 AUTO = {"cycles_per_sample": "auto"}
@@ -93,22 +92,63 @@ def test_a_backbone_without_gradients_counts():
     assert cycles_of(head, lambda _: backward(head, backbone(torch.ones(1, 100))), 2) == 2 * (800 + 32)
 
 
-@pytest.mark.parametrize(
-    ("model", "device", "warning"),
-    [
-        (nn.Linear(400, 2), {}, "a sample takes 3,200 operations"),
-        (nn.Linear(400, 200), {}, None),
-        (nn.Linear(400, 2), {"cycles_per_sample": 1e9}, None),
-        (nn.LayerNorm(400), AUTO, "computing costs nothing"),
-    ],
-)
-def test_costs_that_are_far_off_get_one_warning(model, device, warning):
-    def step(number):
-        assert number < 3 or is_observed() == (device == AUTO)
-        backward(model, torch.ones(8, 400))
+def test_steps_without_counted_operations_cost_six_for_each_parameter():
+    model = nn.LayerNorm(400)
+    assert cycles_of(model, lambda _: backward(model, torch.ones(8, 400)), 15) == 15 * 8 * 6 * 800
 
-    cycles_of(model, step, 5, device)
-    assert [warning in line for line in take_warnings()] == [True] * bool(warning)
+
+def test_a_given_number_is_not_counted():
+    def step(_):
+        assert not is_observed()
+
+    assert cycles_of(nn.Linear(4, 2), step, 2, {"cycles_per_sample": 1e9}) is None
+
+
+def test_few_steps_of_a_long_run_are_counted_and_the_others_cost_as_much_per_sample():
+    model, sizes = nn.Linear(4, 2), [1 + number % 7 for number in range(10_000)]
+    costs, num_observed = StepCosts(scripted(), model), 0
+    costs.listen()
+    for size in sizes:
+        if is_observed():
+            num_observed += 1
+            backward(model, torch.ones(size, 4))
+        costs.step(size)
+    assert costs.end_round() == 32 * sum(sizes)
+    assert num_observed == 110
+    costs.stop()
+
+
+def test_unfreezing_in_a_gap_is_charged_from_the_next_step_on():
+    model = nn.Sequential(nn.Linear(4, 4).requires_grad_(False), nn.Linear(4, 2))
+
+    def step(number):
+        model[0].requires_grad_(number >= 12)
+        backward(model, torch.ones(8, 4))
+
+    frozen, unfrozen = 32 + 2 * 16, 2 * 32 + 3 * 16
+    assert cycles_of(model, step, 30) == 8 * (13 * frozen + 17 * unfrozen)
+
+
+@pytest.mark.parametrize("checkpoint", [4, 5, 14, 15])
+def test_resumed_script_repeats_its_costs_although_the_work_of_its_steps_varies(checkpoint):
+    states = {}
+
+    def run(first):
+        def script(device):
+            model = nn.Linear(4, 2)
+            with join(model) as peer:
+                if first:
+                    peer.load_state_dict(states[device])
+                for step in range(first, 36):
+                    if step == checkpoint:
+                        states[device] = peer.state_dict()
+                    backward(model, torch.ones(1 + step, 4))
+                    peer.step(num_samples=8)
+
+        return [report.cost for report in rehearse(scripted(), script=script).reports[1]]
+
+    whole, resumed = run(0), run(checkpoint)
+    assert resumed == whole[-len(resumed) :]
 
 
 def test_the_ledger_equals_that_of_the_right_number_also_after_a_checkpoint_within_a_round():
@@ -126,22 +166,10 @@ def test_the_ledger_equals_that_of_the_right_number_also_after_a_checkpoint_with
                     backward(model, torch.ones(8, 4))
                     peer.step(num_samples=8)
 
-        return [report.cost for report in rehearse(scripted(device=settings), script=script).reports[1]]
+        experiment = scripted(device=settings, radio={"grid": "continuous"})  # which needs no estimate
+        return [report.cost for report in rehearse(experiment, script=script).reports[1]]
 
     expected = run(0, cycles_per_sample=16)
     assert run(0, **AUTO, flops_per_cycle=2) == expected
     assert run(3, **AUTO, flops_per_cycle=2) == expected[1:]
     assert not is_observed()
-
-
-@pytest.mark.parametrize(
-    ("is_site", "radio", "warns"), [(True, "ideal", False), (True, "digital", True), (False, "ideal", True)]
-)
-def test_a_site_is_warned_of_simulated_costs_only_if_it_has_asked_for_them(is_site, radio, warns):
-    model = nn.Linear(400, 400)
-    costs = StepCosts(scripted(radio={"kind": radio}), model, is_site=is_site)
-    costs.listen()
-    for _ in range(3):
-        backward(model, torch.ones(100, 400))
-        costs.step(1)  # a sample of 100 tokens takes far more than the default
-    assert ["cycles_per_sample" in line for line in take_warnings()] == [True] * warns

@@ -149,14 +149,17 @@ def test_damping_scales_only_the_gradients_of_the_amplified_parts():
         torch.testing.assert_close(factor * damped.get_parameter(name).grad, expected)
 
 
-def test_a_model_is_not_loaded_with_another_scaling(init, tmp_path):
+def test_a_loaded_model_keeps_its_scaling_or_is_refused(init, tmp_path):
     experiments = [init(X, "model.kind=mlp", f"model.scale_labels={one}")[0] for one in ("true", "false")]
     scaled, plain = (build_untrained(one, schema_of_run(one, tmp_path), 0) for one in experiments)
-    for saved, loaded in (scaled, plain), (plain, scaled):
-        save_model(saved, tmp_path / "model.safetensors", {})
-        load_model_(saved, tmp_path / "model.safetensors")
-        with pytest.raises(BadInput, match=r"trained with model\.scale_labels"):
-            load_model_(loaded, tmp_path / "model.safetensors")
+    save_model(scaled, tmp_path / "model.safetensors", {})
+    load_model_(scaled, tmp_path / "model.safetensors")
+    with pytest.raises(BadInput, match=r"trained with model\.scale_labels"):
+        load_model_(plain, tmp_path / "model.safetensors")
+    save_model(plain, tmp_path / "model.safetensors", {})
+    load_model_(scaled, tmp_path / "model.safetensors")
+    x = torch.randn(5, *schema_of_run(experiments[0], tmp_path).form.shape)
+    assert torch.equal(scaled.module(x), plain.module(x))
 
 
 def test_an_image_folder_gets_a_cnn(init, tmp_path):

@@ -10,7 +10,7 @@ from math import isnan
 import numpy as np
 
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.frames import powers_w
+from coordinator.schedule.pricing.frames import circuit_shares, powers_w
 from protocol.arrays import Floats
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import sizes_of
@@ -45,6 +45,7 @@ class AnalogRounds:
         self._gains = equally_likely_gains(experiment.radio.fade)
         self._rng = stream(experiment.seed, Purpose.PLANNING)
         self._tx_w, self._rx_w = powers_w(experiment)
+        self._circuit_shares = circuit_shares(experiment)
 
     def exchange(
         self, round_: int, ready_s: Floats, ranks: Mapping[int, int], down: list[int]
@@ -82,7 +83,7 @@ class AnalogRounds:
         return header_s + float(share) * (access.data_turn_s - header_s)
 
     def _mean_shares(self, group: list[int]) -> Floats:
-        """Return the share of full power of clients that send together, as a mean over some fades."""
+        """Return the share of full power that clients draw if they send together, averaged over fades."""
         shares = np.zeros(len(group))
         for gains in self._rng.choice(self._gains, (_NUM_FADES, len(group))).tolist():
             signals = [
@@ -91,4 +92,4 @@ class AnalogRounds:
             ]
             power = truncated_inversion(signals, gains, self._experiment.radio.analog)
             shares += [0.0 if isnan(share) else share / _NUM_FADES for share in power.shares]
-        return shares
+        return shares + (1 - shares) * self._circuit_shares[group]

@@ -74,12 +74,11 @@ def stages_on_sums(
 def gflop(measured: Measured, run: Run) -> float | None:
     """Return the operations of a stage on all devices [GFLOP], with those of drawing completions."""
     experiment, summary = run.experiment, run.summary
-    cycles_per_sample, cpu_hz = experiment.device.cycles_per_sample, experiment.device.cpu_hz
-    assert isinstance(cycles_per_sample, float)
-    assert isinstance(cpu_hz, float)
+    device = experiment.device
+    assert device.cycles_per_sample == "auto"
+    assert isinstance(device.cpu_hz, float)
     assert summary.compute_air_s is not None
-    samples = summary.devices * summary.compute_air_s * cpu_hz / cycles_per_sample
-    flops = samples * run.history.started.flops_per_sample
+    flops = summary.devices * summary.compute_air_s * device.cpu_hz * device.flops_per_cycle
     if run.arm == DISTILLED:  # the teacher completes each problem once, before the run counts anything
         if (teacher := measured.of(COLD_GRPO).get(run.seed)) is None:
             return None
