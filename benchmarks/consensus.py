@@ -39,7 +39,7 @@ from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation, Codec
 from protocol.experiment.sections.graph import Graph
-from protocol.experiment.sections.radio import Analog
+from protocol.experiment.sections.radio import Analog, Device
 from protocol.experiment.sections.radio import Radio as RadioSettings
 from protocol.experiment.sections.runtime import Transport
 from protocol.link.channel import frame_layout
@@ -129,6 +129,7 @@ def run(name: str, num_rounds: int) -> Curves:
         codec=Codec(packet_bytes=512),
         aggregation=aggregation,
         graph=Graph(kind="ring"),
+        device=Device(tx_circuit_power_w=0.0),  # `tx_j` is then the radiated energy
         radio=RadioSettings(
             kind="analog",
             snr="given",
