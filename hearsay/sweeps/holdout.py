@@ -1,9 +1,10 @@
-"""`--tune-on holdout`: tuning runs are scored on some of their training rows, and reported runs keep all."""
+"""The default way of tuning: candidates are scored on some training rows, and reported runs keep all."""
 
 from collections.abc import Iterable
 from contextlib import suppress
 
 from coordinator.launch.describe import describe_present
+from hearsay.sweeps.tuning import cannot_hold_out
 from protocol.errors import BadInput, RunError
 from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.experiment import Experiment
@@ -24,10 +25,10 @@ def check_spare_rows(runs: Iterable[Experiment]) -> None:
     distinct = {(run.data, learners(run), run.validation, evaluates_mean(run)): run for run in runs}
     for run in distinct.values():
         if not run.data.holdout:
-            raise BadInput(f"--tune-on holdout: a custom component takes {HOLDOUT}; rename its parameter")
+            raise cannot_hold_out(f"a custom component takes {HOLDOUT}, unless you rename its parameter")
         # Any other fault is left to the runs, where it may concern only one candidate.
         if (fault := _fault(run)) and not _fault(on_all_rows(run)):
-            raise BadInput(f"--tune-on holdout: with {HOLDOUT} = {run.data.holdout:g}, {fault}")
+            raise cannot_hold_out(f"with {HOLDOUT} = {run.data.holdout:g}, {fault}")
 
 
 def _fault(experiment: Experiment) -> str:

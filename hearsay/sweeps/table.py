@@ -16,7 +16,7 @@ from hearsay.sweeps.points.grid import describe, label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
 from hearsay.sweeps.points.record import Cell, Numbers, PointRecord, SweepRecord
 from hearsay.sweeps.recorder import SweepResult
-from hearsay.sweeps.tuning import TUNING, tuning_notes
+from hearsay.sweeps.tuning import TUNING, tuning_caption
 from hearsay.terminal.wide_tables import fitted
 from protocol.experiment.files.variants import KEY as VARIANT
 
@@ -125,7 +125,7 @@ def _captions(record: SweepRecord) -> list[str]:
     if record.num_finished:
         captions.append(interval_note(cell.num_finished for cell in record.cells))
     if record.tuning:
-        captions += tuning_notes(record.tuning.on)
+        captions.append(tuning_caption(record.tuning.on))
     captions += record.omissions
     for attackers in sorted({point.attackers for point in record.points} - {()}):
         captions.append(f"scores exclude the Byzantine devices {list(attackers)}")

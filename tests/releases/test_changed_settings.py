@@ -125,14 +125,14 @@ def test_repeated_sweep_reads_the_file_with_the_defaults_that_began_it(study, ch
     swept = {"radio.snr_db": [12], "seed": [1, 2, 3]}
     tuned = {"training.learning_rate": [0.02, 0.3]}
     for _ in range(2):  # by then, this release has written the record
-        sweep = hearsay.sweep(file, swept, tune=tuned, tune_on="test", out=out, progress=False)
+        sweep = hearsay.sweep(file, swept, tune=tuned, out=out, progress=False)
         assert [(run.experiment.devices, run.experiment.rounds) for run in sweep.runs] == [(2, 4)] * 3
     assert sum(KEEPS in line for line in notes()) == 1
     assert finished == {run: contents(run) for run in finished}
     assert set(sweep.rounds.columns) & defaults().keys() == {"radio.snr_db", "seed"}
     edit(file, ", hidden = [4]")
     with pytest.raises(BadInput, match=r"another sweep \(model.hidden"):
-        hearsay.sweep(file, swept, tune=tuned, tune_on="test", out=out, progress=False)
+        hearsay.sweep(file, swept, tune=tuned, out=out, progress=False)
 
 
 @pytest.mark.processes

@@ -27,7 +27,6 @@ PAPER = (
     "--set=devices=4",
     "--set=rounds=5",
     "--tune=training.learning_rate=0.0001,0.02",
-    "--tune-on=holdout",
 )
 """The options of a small sweep of `write_paper_study`."""
 OWN_CANDIDATE = 0.2

@@ -175,7 +175,7 @@ class Data(Section):
     a test set."""
     holdout: Annotated[float, Field(ge=0, le=0.5), When("kind != quadratic")] = 0.0
     """Fraction of the training samples that replaces the test set: whole groups, the latest rows, or else
-    random ones. With `--tune-on holdout`, it applies only to the tuning runs, and 0 stands for 0.15."""
+    random ones. In tuning on held-out rows, it applies only to the tuning runs, and 0 stands for 0.15."""
     max_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of training samples of all devices together, drawn at random. 0 means no limit."""
     max_test_samples: Annotated[int, Field(ge=0)] = 0

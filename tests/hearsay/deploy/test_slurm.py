@@ -339,6 +339,7 @@ def test_sweep_script(shell, tmp_path):
         f"{common} --dependency=afterany:12 {script} collect",
     ]
     sweep = ["sweep", str(file), *TUNED[:2], "--set=name=a", f"--tune={TUNED[3]}", f"--out={tmp_path}/a b"]
+    sweep.append("--tune-on=holdout")
     assert bash("collect").stdout.splitlines() == sweep
     assert bash("points").stdout.splitlines() == [*sweep, "--part", "2/4"]
     assert bash("tuning").stdout.splitlines() == [*sweep, "--part", "2/5", "--tune-only"]

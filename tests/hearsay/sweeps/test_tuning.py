@@ -113,7 +113,7 @@ def tuned(shell, once):
 def test_tuned_sweep(tuned, tmp_path):
     file, out, stdout = tuned
     assert f"{RATE} (tuned)" in stdout
-    assert "3 other seeds; tuning and results share the test set" in stdout
+    assert "on held-out training rows, with 3 other seeds" in stdout
     assert f"warning: the best {RATE} lies at an end of its range: 0.3 for graph.kind=ring" in stdout
     sweep = hearsay.load_sweep(out)
     scores = sweep.tuning.table.groupby(RATE)["score_mean"].mean()
@@ -205,7 +205,8 @@ def test_parts_equal_the_whole(tuned, shell, tmp_path):
     sweep("--part=2/2")  # the other part has not tuned, so this one must
     assert [name for name in run_ids(out) if name.startswith("points")] == ["points/graph.kind=ring,seed=2"]
     assert sweep("--part=3/3").startswith("part 3/3: 0 of 0 runs")
-    assert {file.name for file in (*out.iterdir(), *(out / "tuning").iterdir())} == {"points", "tuning"}
+    written = {file.name for file in (*out.iterdir(), *(out / "tuning").iterdir())}
+    assert written == {"points", "tuning", ".tuned-on"}
     before = run_ids(out)
     for options, message in [
         (SWEEP[:2], "contains a tuned sweep"),
@@ -238,7 +239,7 @@ def test_compare_tunes_each_variant(tuned, tmp_path):
     assert len(caught) == 1
     assert (compared.tuning["ring"].best, compared.tuning["ring"].means[1]) == ({RATE: 0.3}, None)
     assert f"{RATE} (tuned)" in repr(compared)
-    assert "share the test set" in repr(compared)
+    assert "held-out training rows" in repr(compared)
     expected = parameters(tuned[1] / "points" / "graph.kind=ring,seed=2")
     np.testing.assert_equal(parameters(compared.runs["ring"][0].folder), expected)
     with pytest.raises(hearsay.BadInput, match=r"variant 'ring': sets graph\.kind, which is tuned"):

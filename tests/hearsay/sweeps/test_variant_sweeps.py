@@ -240,8 +240,7 @@ def test_tuned_variants(swept, shell, tmp_path):
     settings = {"variant": "Ours", RATE: 0.3, PULL: best, "seed": 1}
     alone = hearsay.run(file, settings, out=tmp_path / "run", progress=False)
     np.testing.assert_equal(parameters(out / "points" / "variant=Ours,seed=1"), parameters(alone.folder))
-    code, _, stderr = shell("sweep", file, *SWEEP[:4], "--out", out)
-    assert (code, "is tuned without the test set; add --tune-on validation" in stderr) == (2, True)
+    assert lay_out(file, "variant=all seed=1", f"{RATE}=0.3", out=out).tune_on == "validation"
 
 
 @pytest.mark.processes
@@ -255,7 +254,7 @@ def test_part_and_python_continue_the_sweep(swept, shell, tmp_path):
     assert [name for name in before if name.startswith("points")] == ["points/variant=Ours,seed=1"]
     axes = {"variant": [PLAIN, "Ours"], "seed": [1]}
     with pytest.warns(UserWarning, match="at an end of its range"):
-        hearsay.sweep(file, axes, tune={RATE: [0.3]}, tune_on="validation", out=out, progress=False)
+        hearsay.sweep(file, axes, tune={RATE: [0.3]}, out=out, progress=False)  # as its parts were tuned
     assert run_ids(out).items() > before.items()
     assert_same_sweep(out, swept[1])
 
@@ -279,5 +278,7 @@ def test_compare_reads_the_variants_of_the_file(swept, tmp_path):
         compared = hearsay.compare(swept[0], "all", tune_on="validation", **options)
     assert {name: len(one.candidates) for name, one in compared.tuning.items()} == {PLAIN: 1, "Ours": 2}
     assert "tuned by the validation loss" in repr(compared)
+    with pytest.warns(UserWarning, match="at an end of its range"):
+        assert repr(hearsay.compare(swept[0], "all", **options)) == repr(compared)
     expected = parameters(swept[1] / "points" / "variant=Ours,seed=1")
     np.testing.assert_equal(parameters(compared.runs["Ours"][0].folder), expected)
