@@ -4,6 +4,11 @@ from collections.abc import Collection, Iterable
 
 _UNITS_S = {"days": 86_400, "h": 3600, "min": 60}
 
+MARK = "†"
+"""Follows a mean that includes a run with a fault."""
+APART = "devices did not learn together"
+APART_NOTE = f"{MARK} includes runs whose {APART}"
+
 
 def count(number: int, noun: str) -> str:
     """Format a number with its noun, in the plural if needed."""

@@ -22,7 +22,9 @@ from hearsay.sweeps.points.grid import Settings, apart_from_seed, describe, labe
 from hearsay.sweeps.points.intervals import Estimate, estimate, interval_text
 from hearsay.sweeps.points.record import Cell, PointRecord, SweepRecord
 from protocol.errors import BadInput
+from protocol.radio.analog_values import ERRORS
 from protocol.stored.formats.settings import Object
+from protocol.wording import APART_NOTE, MARK
 
 AXES = ("round", "wall_s", "air_s", "bytes", "joules")
 ALL_POINTS = 4000
@@ -113,7 +115,8 @@ class SweepFollower:
             "score": record.score,
             "keys": keys,
             "columns": [pair for pair in names if any(pair[0] in one["results"] for one in conditions)],
-            "interval_note": interval_note(cell.num_finished for cell in record.cells),
+            "interval_note": interval_note(cell.num_finished for cell in record.cells)
+            + f"; {APART_NOTE}" * bool(record.reach_warnings),
             "warnings": [*record.reach_warnings, *record.warnings, *faults[:3]],
             "learned_together": not record.reach_warnings,
             "conditions": conditions,
@@ -125,6 +128,7 @@ class SweepFollower:
         means = self._means.get(describe(cell.settings), _Means())
         forms = {one.name: one.form for one in quantities(record)}
         results = cell.estimates | ({"megabytes": means.megabytes} if means.megabytes else {})
+        mark = MARK * any(point.reach_warnings for point in points)
         return {
             "label": describe(
                 {key: cell.settings[key] for key in cell.settings if key in varied} | cell.tuned
@@ -132,7 +136,7 @@ class SweepFollower:
             or "all seeds",
             "settings": {key: label(value) for key, value in cell.settings.items()},
             "results": {
-                name: asdict(found) | {"text": interval_text(found, forms.get(name, ".4g"))}
+                name: asdict(found) | {"text": interval_text(found, forms.get(name, ".4g")) + mark}
                 for name, found in results.items()
             },
             "runs": [
@@ -205,9 +209,10 @@ def _traces(curves: Object, last_round: float) -> Iterator[tuple[tuple[str, str]
     for name, curve in curves.items():
         values = np.array([curve["mean"], curve["low"], curve["high"]])
         is_kept = np.isfinite(values[0]) & (np.array(curve["round"]) <= last_round)
+        is_final = last_round == np.inf and name.removeprefix("metrics/") not in ERRORS
         for axis in AXES if is_kept.any() else ():
             if curve[axis] is not None:
-                yield (name, axis), Trace(np.array(curve[axis])[is_kept], values[:, is_kept])
+                yield (name, axis), Trace(np.array(curve[axis])[is_kept], values[:, is_kept], is_final)
 
 
 @np.errstate(over="ignore", invalid="ignore")  # the losses of runs that diverge

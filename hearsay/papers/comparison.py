@@ -12,6 +12,7 @@ import hearsay
 from hearsay.papers.verdicts import Verdict
 from hearsay.settings import Settings
 from protocol.host import bundled
+from protocol.wording import MARK
 
 EXPERIMENTS = bundled.EXPERIMENTS / "papers" / "settings"
 PILOT_SEEDS = (11, 12)
@@ -81,6 +82,11 @@ class Measured:
 
     runs: tuple[Run, ...]
 
+    @property
+    def arms_apart(self) -> list[str]:
+        """The arms with a run whose devices did not learn together."""
+        return list(dict.fromkeys(run.arm for run in self.runs if run.summary.learned_apart))
+
     def of(self, arm: str) -> dict[int, Run]:
         """Return the runs of an arm by seed."""
         return {run.seed: run for run in self.runs if run.arm == arm}
@@ -118,7 +124,9 @@ class Measured:
 
     def cells(self, arm: str, *quantities: Quantity, form: str = "") -> tuple[str, ...]:
         """Return the end of an arm's row: the estimates of the quantities, and the number of seeds."""
-        return (*(written(self.estimate(arm, one), form) for one in quantities), f"{len(self.of(arm))}")
+        mark = MARK * (arm in self.arms_apart)
+        means = (written(self.estimate(arm, one), form) for one in quantities)
+        return (*(mean if mean == "-" else mean + mark for mean in means), f"{len(self.of(arm))}")
 
     def table(self, arms: Iterable[str], columns: Mapping[str, Quantity]) -> Table:
         """Return a row for each arm, with the estimates of the quantities and the number of seeds."""

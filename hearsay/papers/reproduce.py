@@ -1,7 +1,7 @@
 """Makes one page from its comparisons: missing runs first, then figures, tables and verdicts."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from time import time
 from warnings import catch_warnings
@@ -10,6 +10,7 @@ import hearsay
 from hearsay.papers.comparison import Comparison, Measured, Run, Shown, Table
 from hearsay.papers.curves import page_style
 from hearsay.papers.pilot import pilot_of, pilot_table, tuned
+from protocol.wording import APART_NOTE
 
 RUNS, PILOT_RUNS = "points", "pilot"
 
@@ -124,9 +125,12 @@ def _measured(comparison: Comparison, finished: Mapping[str, hearsay.Run]) -> Me
 def _section(comparison: Comparison, finished: Mapping[str, hearsay.Run], pilot: Table | None) -> Section:
     measured = _measured(comparison, finished)
     runs = measured.runs
+    shown = comparison.show(measured) if runs else None
+    if shown and measured.arms_apart:
+        shown = replace(shown, notes=(*shown.notes, f"{APART_NOTE}: {'; '.join(measured.arms_apart)}."))
     return Section(
         comparison,
-        shown=comparison.show(measured) if runs else None,
+        shown=shown,
         num_finished=len(runs),
         runs_wall_s=sum(run.summary.wall_s + run.summary.startup_wall_s for run in runs),
         experiment=(runs[0].folder / "experiment.toml").read_text(encoding="utf-8") if runs else "",

@@ -19,6 +19,7 @@ from hearsay.sweeps.recorder import SweepResult
 from hearsay.sweeps.tuning import TUNING, tuning_caption
 from hearsay.terminal.wide_tables import fitted
 from protocol.experiment.files.variants import KEY as VARIANT
+from protocol.wording import APART_NOTE, MARK
 
 MAX_REASONS = 10
 """Most lines for the reasons of failed points, and for those of invalid points."""
@@ -77,15 +78,18 @@ def results_table(record: SweepRecord) -> Table:
     to_target = (f"{unit} to {record.target:g}" for unit in costs.values())
     for name in ("seeds", *(quantity.column for quantity in shown), *to_target):
         table.add_column(name, justify="right", overflow="fold")
+    apart = record.conditions_apart
     for cell in record.cells:
+        means = [_estimate_text(cell.estimates.get(quantity.name), quantity.form) for quantity in shown]
+        means += [interval_text(cell.estimates.get(name), ".4g") for name in costs]
+        mark = MARK * (describe(cell.settings) in apart)
         table.add_row(
             *(label(cell.settings.get(key, "-")) for key in keys),
             *(Text(label(cell.tuned.get(key, "-"))) for key in tuned_keys),
             *[str(cell.num_candidates)] * has_candidates,
             *[_choices(cell)] * has_choices,
             _count(cell),
-            *(_estimate_text(cell.estimates.get(quantity.name), quantity.form) for quantity in shown),
-            *(interval_text(cell.estimates.get(name), ".4g") for name in costs),
+            *(mean if mean == "-" else mean + mark for mean in means),
         )
     return table
 
@@ -140,6 +144,8 @@ def _captions(record: SweepRecord) -> list[str]:
         )
     if faulty := sum(not point.sound for point in record.points):
         captions.append(f"finished with lost devices, undelivered frames or invalid results: {faulty}")
+    if record.conditions_apart:
+        captions.append(APART_NOTE)
     return captions
 
 

@@ -9,6 +9,7 @@ import pandas as pd
 import pytest
 
 import hearsay
+from protocol.wording import APART
 from tests.support.cli import invoke
 from tests.support.runs import contents, events
 from tests.support.stored_study import (
@@ -50,8 +51,11 @@ def assert_table_and_captions(folder, name, out):
     for result, caption in zip((table, plot), captions, strict=True):
         assert result.exit_code == 0, result.output
         for clause in caption.partition(": ")[2].split("; "):
-            assert clause in " ".join(result.output.split())
+            # These runs are now named among the faults, and no longer only counted.
+            expected = re.sub(r"runs whose devices did not all learn together.*", f"{APART}: [", clause)
+            assert expected in " ".join(result.output.split())
     expected = pd.read_csv(STORED / f"sweep/{name}.csv")
+    expected["faults"] = [APART if pd.isna(one) else f"{APART}, {one}" for one in expected["faults"]]
     pd.testing.assert_frame_equal(pd.read_csv(out / "table.csv")[expected.columns], expected)
 
 

@@ -62,7 +62,8 @@ def record(out):
 
 def run_ids(out):
     """Return the id of each finished run below a folder, by its path."""
-    files = (file for file in out.rglob("summary.json") if file.parent.suffix != ".partial")
+    files = [file for file in out.rglob("summary.json") if file.parent.suffix != ".partial"]
+    files = [file for file in files if ".replaced" not in file.parts]
     return {str(file.parent.relative_to(out)): json.loads(file.read_text())["run_id"] for file in files}
 
 

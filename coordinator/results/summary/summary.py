@@ -59,6 +59,11 @@ class Summary(SummaryFields):
         return f"{self.run_id}: {self.how} after {self.rounds} rounds{score}" + ", INVALID" * (not self.valid)
 
     @property
+    def learned_apart(self) -> bool:
+        """Whether devices that should have learned together did not; false for an isolated baseline."""
+        return bool(self.reach and self.reach.warnings)
+
+    @property
     def is_sound(self) -> bool:
         """Whether the results are valid, no device was lost, and the host delivered every frame."""
         return self.valid and not self.devices_lost and not self.frames_missing_wall

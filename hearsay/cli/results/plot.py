@@ -77,9 +77,10 @@ def plot(
     """Plot curves of runs and sweeps for a paper, averaged over seeds.
 
     Runs form one curve if they have the same code and differ only in their seed, the horizontal axis and
-    tuned settings. A curve ends where its shortest run ends or a value is no longer finite. The command
-    prints what a caption should state: the kind of band, the number of seeds and how they were averaged, the
-    tuning, differences that the legend omits, and runs that failed, are missing, diverged or are invalid.
+    tuned settings. A run that ends before others keeps its last value, so a curve ends at the mean of
+    `hearsay table`, unless a run diverges. The command prints what a caption should state: the kind of band,
+    the number of seeds and how they were averaged, the tuning, differences that the legend omits, and the
+    faulty runs whose means are marked with a dagger.
 
     Example: hearsay plot runs/power --x joules --y accuracy --out power.pdf
     """

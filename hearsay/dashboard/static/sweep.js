@@ -226,7 +226,7 @@ function drawMeans(sweep, view, redraw) {
     all.some((curve) => curve.half_width) &&
       html("span", {}, "Mean over seeds with its 95 % confidence interval."),
     axis === "round" && all.some((curve) => curve.is_cut) &&
-      html("span", {}, "A curve ends where its shortest run ends or diverges."),
+      html("span", {}, "A curve ends where the values of one of its runs end."),
     !sweep.learned_together && metric.startsWith(MEAN_MODEL) &&
       html("span", {}, NOT_TOGETHER),
   );

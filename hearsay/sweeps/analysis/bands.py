@@ -28,6 +28,8 @@ class SeedCurve:
     """Whether any run goes on where the curve ends."""
     is_interpolated: bool = False
     """Whether the runs were evaluated at different x, and averaged at the same x."""
+    is_held: bool = False
+    """Whether any run ends before the curve does, and keeps its last value."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,8 @@ class Trace:
     """Shape (num_points,)."""
     over_devices: Floats
     """Mean, lowest and highest device, shape (3, num_points)."""
+    is_final: bool = False
+    """Whether its last value is the result of the run, which also holds at any larger x."""
 
 
 def mean_curve(
@@ -45,10 +49,12 @@ def mean_curve(
 ) -> SeedCurve | None:
     """Interpolate the runs linearly over the range of x that all of them cover; None if there is none.
 
+    A final trace covers all x from its start, so the mean of such traces ends at the mean of their results.
     band: "seed" for the confidence interval of the mean, "std" for the standard deviation over the runs,
     "device" for the range over devices.
     """
-    start, end = max(trace.x[0] for trace in traces), min(trace.x[-1] for trace in traces)
+    start, longest = max(trace.x[0] for trace in traces), max(trace.x[-1] for trace in traces)
+    end = min(longest if trace.is_final else trace.x[-1] for trace in traces)
     if start > end:
         return None
     places = np.unique(np.concatenate([trace.x for trace in traces]))
@@ -56,9 +62,10 @@ def mean_curve(
     if len(places) > max_points:
         places = np.linspace(start, end, max_points)
     runs = np.array([[np.interp(places, trace.x, row) for row in trace.over_devices] for trace in traces])
-    is_cut = any(trace.x[-1] > (1 + ROUNDING) * end for trace in traces)
-    is_interpolated = not all(np.isin(places, trace.x).all() for trace in traces)
-    return SeedCurve(name, places, *_mean_and_band(runs, band), len(traces), is_cut, is_interpolated)
+    is_cut = bool(longest > (1 + ROUNDING) * end)
+    is_held = any((1 + ROUNDING) * trace.x[-1] < end for trace in traces)
+    is_interpolated = not all(np.isin(places[places < trace.x[-1]], trace.x).all() for trace in traces)
+    return SeedCurve(name, places, *_mean_and_band(runs, band), len(traces), is_cut, is_interpolated, is_held)
 
 
 def mean_per_evaluation(name: str, traces: Sequence[Trace], band: str) -> SeedCurve:

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
@@ -141,9 +141,11 @@ def read_curves(
                 result = "totals of each run"
             elif x in X_COLUMNS:
                 trace = _trace(log, x, shown)
-                if stored is not None and not log.honest(log.diverged):
-                    ends_apart |= not np.isclose(trace.over_devices[0, -1], stored, rtol=1e-4)
-                    trace.over_devices[0, -1] = stored
+                in_table, kind = _result(log, 0, shown, stored)
+                if kind == _AT_END and np.isfinite(last := in_table.over_devices[0, 0]):
+                    ends_apart |= not np.isclose(trace.over_devices[0, -1], last, rtol=1e-4)
+                    trace.over_devices[0, -1] = last
+                    trace = replace(trace, is_final=True)
             else:
                 trace, result = _result(log, float(run.value(x) or 0), shown, stored)
             repeated = ["same seed as another run"] if repeats[run.value(x), run.value(SEED)] > 1 else []

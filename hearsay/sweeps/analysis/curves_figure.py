@@ -20,12 +20,15 @@ from coordinator.results.figures.drawing import (
     log_scale_if_wide,
     save_whole,
 )
+from hearsay.sweeps.analysis.bands import SeedCurve
 from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves
+from hearsay.sweeps.analysis.figure import mark_points
 from hearsay.sweeps.analysis.headings import X_LABELS, column_heading, heading
 from hearsay.sweeps.analysis.notes import by_curves
 from hearsay.sweeps.analysis.quantities import interval_note
 from protocol.errors import BadInput
 from protocol.experiment.files.explain import title_of
+from protocol.wording import MARK
 
 SIZES_IN = {"column": (3.5, 2.1), "page": (7.16, 2.4)}
 """Width, and height without legend, in inches; the widths are those of IEEE journals."""
@@ -123,9 +126,11 @@ def caption(found: Curves) -> str:
         notes.append("points with a run that diverged are left out")
     if any(np.isinf(curve.x).any() for curve in found.curves):
         notes.append(f"points with {found.x} = inf are left out")
+    if any(curve.is_held for curve in found.curves):
+        notes.append("runs that end before others keep their last values")
     if any(curve.is_cut for curve in found.curves):
-        notes.append("each curve ends where its first run ends or diverges")
-    return "; ".join([*notes, *found.notes, *found.faults])
+        notes.append("each curve ends where the values of one of its runs end")
+    return "; ".join([*notes, *found.notes, *(f"{MARK} {fault}" for fault in found.faults)])
 
 
 def _draw_curves(axes: Axes, found: Curves) -> None:
@@ -147,6 +152,8 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
         colour = COLOURS[first % len(COLOURS)]
         number = first + earlier[first]  # curves of one variant differ in dashes and markers
         earlier[first] += 1
+        is_marked = np.isin(curve.x, _marked_places(found, curve))
+        mark_points(axes, curve.x[is_marked], curve.mean[is_marked], colour)
         axes.plot(
             curve.x,
             curve.mean,
@@ -157,13 +164,27 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
             markersize=3.2,
             markevery=(0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None,
             zorder=3,
-            label=_as_text(curve.label),
+            label=_label(found, curve),
         )
         axes.fill_between(curve.x, curve.low, curve.high, color=colour, alpha=0.18, linewidth=0)
         has_band = np.pad(np.isfinite(curve.low), 1)
         alone = has_band[1:-1] & ~has_band[:-2] & ~has_band[2:]  # such a point has no area
         if alone.any():
             axes.vlines(curve.x[alone], curve.low[alone], curve.high[alone], colour, alpha=0.5, linewidth=2)
+
+
+def _marked_places(found: Curves, curve: SeedCurve) -> list[float]:
+    """Return the x of the means that include a run with a fault; the end stands for a whole curve."""
+    faulty = [seed.run for seed in dict(found.rows).get(curve.label, ()) if seed.faults]
+    if found.x in X_COLUMNS:
+        return list(curve.x[-1:]) if faulty else []
+    return [float(run.value(found.x) or 0) for run in faulty]
+
+
+def _label(found: Curves, curve: SeedCurve) -> str:
+    """Return the label of a curve in a legend, with a mark if all of its points need one."""
+    is_marked = curve.label and found.x in X_COLUMNS and _marked_places(found, curve)
+    return _as_text(curve.label) + MARK * bool(is_marked)
 
 
 def _scale(axes: Axes, found: Curves) -> None:
@@ -182,7 +203,7 @@ def _scale(axes: Axes, found: Curves) -> None:
 
 def _add_legend(figure: Figure, axes: Axes, found: Curves) -> None:
     """Add a legend above the panel, with as many columns as fit; the figure grows by its height."""
-    labels = [curve.label for curve in found.curves]
+    labels = [_label(found, curve) for curve in found.curves]
     for num_columns in range(len(labels), 0, -1):
         legend = figure.legend(
             axes.get_lines(),
@@ -195,7 +216,7 @@ def _add_legend(figure: Figure, axes: Axes, found: Curves) -> None:
             columnspacing=1.2,
         )
         for text, label in zip(legend.get_texts(), labels, strict=True):
-            text.set_text(_as_text(label))
+            text.set_text(label)
         size = legend.get_window_extent()
         if num_columns == 1 or size.width <= figure.bbox.width:
             figure.set_figheight(figure.get_figheight() + size.height / figure.dpi)

@@ -72,8 +72,10 @@ def read_means(
     notes = [interval_note(frame["num_seeds"], band), found.result]
     if against:
         pairs = paired_differences(cells, against)
-        frame = frame.join(pd.DataFrame(_statistics(one, "difference", "difference_") for one in pairs))
-        frame["num_pairs"] = list(map(len, pairs))
+        differences = (_statistics(one.differences, "difference", "difference_") for one in pairs)
+        frame = frame.join(pd.DataFrame(differences))
+        frame["num_pairs"] = [len(one.differences) for one in pairs]
+        frame["difference_faults"] = [_faults(one.seeds) for one in pairs]
         shown = renamed(against, labels)
         notes.append(f"{DIFFERENCE} is the difference from {shown}, paired by seed")
     if score is not None:
@@ -86,9 +88,8 @@ def read_means(
 def _cell(seeds: Sequence[Seed], target: float | None) -> dict[str, object]:
     runs = [seed.run for seed in seeds if seed.trace]
     results = [seed.trace.over_devices[0, 0] for seed in seeds if seed.trace]
-    faults = dict.fromkeys(fault for seed in seeds for fault in seed.faults)
     cell: dict[str, object] = {**_statistics(results, "mean", ""), "num_seeds": len(runs)}
-    cell["faults"] = ", ".join(faults)
+    cell["faults"] = _faults(seeds)
     if counts := [run.point.num_candidates for run in runs if run.point and run.point.num_candidates]:
         cell["num_candidates"] = max(counts)
     for run in runs[:1]:  # the seeds of a cell have the same settings
@@ -100,6 +101,10 @@ def _cell(seeds: Sequence[Seed], target: float | None) -> dict[str, object]:
             # The mean of only those seeds that were fast enough would be too low.
             cell |= _statistics([getattr(cost, name, None) for cost in costs], name, f"{name}_")
     return cell
+
+
+def _faults(seeds: Sequence[Seed]) -> str:
+    return ", ".join(dict.fromkeys(fault for seed in seeds for fault in seed.faults))
 
 
 def _statistics(values: Sequence[float | None], name: str, prefix: str) -> dict[str, float]:

@@ -9,7 +9,7 @@ from hearsay.sweeps.analysis.study_runs import StudyRun
 from hearsay.sweeps.holdout import HOLDOUT
 from hearsay.sweeps.points.grid import describe
 from hearsay.sweeps.tuning import tuning_caption
-from protocol.wording import first_few
+from protocol.wording import APART, first_few
 
 
 def faults_of(run: StudyRun, log: History | None) -> list[str]:
@@ -23,6 +23,8 @@ def faults_of(run: StudyRun, log: History | None) -> list[str]:
         faults.append("diverged")
     elif run.summary and not run.summary.valid:
         faults.append("invalid")
+    if run.summary and run.summary.learned_apart:
+        faults.append(APART)
     if not log.has_ended or log.ended.how != "finished":
         faults.append("unfinished")
     return faults
@@ -95,9 +97,6 @@ def run_notes(runs: Sequence[StudyRun]) -> list[str]:
         ),
         "runs in which devices left early, with their last scores": sum(
             bool(one.devices_left) for one in summaries
-        ),
-        "runs whose devices did not all learn together": sum(
-            bool(one.reach and one.reach.warnings) for one in summaries
         ),
     }
     cohorts = sorted({(one.clients, one.devices - one.base_stations) for one in summaries if one.clients})

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import pandas as pd
 
@@ -29,7 +30,14 @@ class TableCell:
         return pd.Series([result for _, result in ran], [seed for seed, _ in ran], dtype=float)
 
 
-def paired_differences(cells: Sequence[TableCell], against: str) -> list[list[float]]:
+class Pairs(NamedTuple):
+    """The differences of a cell from its baseline, and the seeds of both."""
+
+    differences: Sequence[float] = ()
+    seeds: Sequence[Seed] = ()
+
+
+def paired_differences(cells: Sequence[TableCell], against: str) -> list[Pairs]:
     """Return for each cell its results minus those of its baseline, for the seeds that both have.
 
     against: the label of a curve, or a variant, whose cell with the same other axes is then the baseline.
@@ -40,13 +48,13 @@ def paired_differences(cells: Sequence[TableCell], against: str) -> list[list[fl
     if not baselines:
         names = dict.fromkeys(str(cell.axes.get(VARIANT, cell.curve)) for cell in cells)
         raise BadInput(f"--against {against}: no such variant or row; {nearest(against, names)}")
-    differences: list[list[float]] = []
+    pairs = []
     for cell in cells:
         others = {key: value for key, value in cell.axes.items() if key not in cell.place}
         axes = others | {VARIANT: against} if of_variant else {}
         found = [one for one in baselines if one.place == cell.place and not varying([axes, one.axes])]
         if cell in baselines or not found:
-            differences.append([])
+            pairs.append(Pairs())
             continue
         own, other = cell.results(), found[0].results()
         if len(found) > 1 or own.index.has_duplicates or other.index.has_duplicates:
@@ -54,9 +62,10 @@ def paired_differences(cells: Sequence[TableCell], against: str) -> list[list[fl
                 f"--against {against}: several runs could be paired for one seed of {cell.curve!r}; "
                 "name fewer runs, or the whole label of one row"
             )
-        differences.append([own[seed] - other[seed] for seed in own.index.intersection(other.index)])
-    if not any(differences):
+        differences = [own[seed] - other[seed] for seed in own.index.intersection(other.index)]
+        pairs.append(Pairs(differences, [*cell.seeds, *found[0].seeds]))
+    if not any(one.differences for one in pairs):
         raise BadInput(
             f"--against {against}: no other row has its seeds and conditions; run them with the same"
         )
-    return differences
+    return pairs

@@ -10,9 +10,10 @@ from rich.cells import cell_len, set_cell_size
 
 from hearsay.sweeps.analysis.export import as_cells
 from hearsay.sweeps.analysis.means import Means
-from hearsay.sweeps.analysis.table_layout import EMPTY, MARK, lay_out
+from hearsay.sweeps.analysis.table_layout import EMPTY, lay_out
 from protocol.errors import BadInput
 from protocol.host.storage.files import atomic_file
+from protocol.wording import MARK
 
 GAP = 3
 NOTES_WIDTH = 100

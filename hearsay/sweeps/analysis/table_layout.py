@@ -12,6 +12,7 @@ from hearsay.sweeps.analysis.means import DIFFERENCE, SPREADS, Means
 from hearsay.sweeps.points.grid import label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
 from protocol.experiment.files.explain import title_of
+from protocol.wording import MARK
 
 COSTS = {
     "rounds": "Rounds",
@@ -27,7 +28,6 @@ COUNTS = {
 }
 """Columns that a table with a target omits if they are constant, and the note that replaces each."""
 EMPTY = "\N{EN DASH}"
-MARK = "†"
 
 
 @dataclass(frozen=True)
@@ -91,6 +91,7 @@ def _differences(cells: pd.DataFrame, found: Curves, *, shows_seeds: bool) -> pd
     spread = SPREADS[found.band]
     paired = cells[cells["num_pairs"] > 0].copy()
     paired[["mean", spread, "num_seeds"]] = paired[["difference", f"difference_{spread}", "num_pairs"]]
+    paired["faults"] = paired["difference_faults"]
     texts = zip(_results(paired, found, shows_seeds=shows_seeds), paired["mean"] > 0, strict=True)
     results = ["+" * is_positive + text for text, is_positive in texts]
     return paired.assign(curve=f"{DIFFERENCE} " + paired["curve"], result=results)
@@ -119,7 +120,9 @@ def _costs(cells: pd.DataFrame, spread: str) -> dict[str, list[str]]:
         unit = 1e6 if name.endswith("bytes") else 1
         has_radio = name == "bytes" and cells["tx_bytes_to_target"].count() == cells[cost].count()
         if cells[cost].notna().any() and not has_radio:
-            columns[head] = _numbers(cells[cost] / unit, cells[f"{cost}_{spread}"] / unit)
+            texts = _numbers(cells[cost] / unit, cells[f"{cost}_{spread}"] / unit)
+            marks = cells[cost].notna() & (cells["faults"] != "")
+            columns[head] = [text + MARK * is_marked for text, is_marked in zip(texts, marks, strict=True)]
     return columns
 
 

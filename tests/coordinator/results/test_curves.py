@@ -48,16 +48,23 @@ def test_interpolation_between_runs(write):
     """One run needs twice the time for a round; both are lines in the time, 0.2 apart."""
     folders = [write("seed = 1", *reports(0.1)), write("seed = 2", *reports(0.2, step_s=2.0, start=0.2))]
     [curve] = read_curves(folders, x="air_s", y="", band="seed").curves
-    assert curve.x.tolist() == [2, 3]  # from the first round of the slow run to the end of the fast one
-    assert curve.mean == pytest.approx([0.3, 0.4])
+    assert curve.x.tolist() == [2, 3, 4, 6]  # all of the slow run; the fast one keeps its 0.3 after 3 s
+    assert curve.mean == pytest.approx([0.3, 0.4, 0.45, 0.55])
     # Two values and one degree of freedom: Student's 12.706 times half their distance.
-    assert curve.high - curve.mean == pytest.approx(12.706 * 0.1, rel=1e-4)
-    assert (curve.num_runs, curve.is_cut) == (2, True)
+    assert curve.high - curve.mean == pytest.approx(12.706 * np.array([0.1, 0.1, 0.15, 0.25]), rel=1e-4)
+    assert (curve.num_runs, curve.is_cut, curve.is_held) == (2, False, True)
     [joules] = read_curves(folders, x="joules", y="", band="device").curves
-    assert joules.x.tolist() == [6, 9]  # of all three devices
+    assert joules.x.tolist() == [6, 9, 12, 18]  # of all three devices
     assert [joules.low[0], joules.high[0]] == pytest.approx([0.2, 0.4])
     [rounds] = read_curves(folders, x="round", y="accuracy", band="seed").curves
     assert (rounds.x.tolist(), rounds.is_cut) == ([1, 2, 3], False)
+
+
+def test_curve_ends_with_a_run_that_diverges(write):
+    diverged = [make_report(device, 2, loss=float("inf")) for device in range(3)]
+    folders = [write("seed = 1", *reports(0.1)), write("seed = 2", *reports(0.1)[:6], *diverged)]
+    [curve] = read_curves(folders, x="round", y="accuracy", band="seed").curves
+    assert (curve.x.tolist(), curve.is_cut, curve.is_held) == ([1, 2], True, False)
 
 
 def test_lost_and_diverged_devices(write):

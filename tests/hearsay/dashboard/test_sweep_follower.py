@@ -39,8 +39,8 @@ def test_conditions_have_means_and_bands_over_their_finished_seeds(tmp_path):
     assert (two["results"]["joules"]["mean"], one["results"]["score_mean"]["text"]) == (2.5, "0.8000")
 
     curve = two["curves"]["metrics/accuracy"]["round"]
-    assert (curve["x"], curve["mean"], curve["is_cut"]) == ([1, 2], [0.15, 0.4], True)
-    assert curve["half_width"] == pytest.approx([t.ppf(0.975, 1) * half for half in (0.05, 0.1)], rel=5e-3)
+    assert (curve["x"], curve["mean"], curve["is_cut"]) == ([1, 2, 3], [0.15, 0.4, 0.5], False)
+    assert curve["half_width"] == pytest.approx([t.ppf(0.975, 1) * half for half in (0.05, 0.1, 0)], rel=5e-3)
     assert one["curves"]["metrics/accuracy"]["bytes"] == {
         "x": [300, 600],
         "mean": [0.4, 0.8],

@@ -189,15 +189,15 @@ def test_bytes_include_the_rounds_that_a_log_has_dropped(tmp_path):
 @pytest.mark.parametrize(
     ("step_s", "how", "places", "means"),
     [
-        (1.5, "after linear interpolation", [1.5, 2], [0.45, 0.5 + 0.1 / 3]),
-        (5, "per evaluation", [3, 6], [0.4, 0.6]),
+        (1.5, "after linear interpolation", [1.5, 2, 3], [0.45, 0.5 + 0.1 / 3, 0.6]),
+        (5, "per evaluation", [5, 10], [0.5, 0.6]),
     ],
 )
 def test_caption_says_how_seeds_were_averaged(tmp_path, step_s, how, places, means):
     first = write_run(tmp_path / "1", "seed = 1", [0.2, 0.4])
     second = write_run(tmp_path / "2", "seed = 2", [0.6, 0.8], step_s)
     found = read_curves([first, second], x="air_s", y="", band="seed")
-    assert f"seeds are averaged {how}" in caption(found)
+    assert f"seeds are averaged {how}; runs that end before others keep their last values" in caption(found)
     assert found.curves[0].x.tolist() == places
     assert found.curves[0].mean == pytest.approx(means)
 

@@ -151,7 +151,7 @@ def test_plot_of_sweep(shell, swept, tmp_path):
         code, stdout, stderr = shell("plot", out, "--x", "joules", "--out", file)
         assert code == 0, stderr
         band = "mean and 95 % interval by Student's t, n = 2 seeds"
-        apart = "runs whose devices did not all learn together: 1 of 4"  # at -5 dBm, seed 1 has dead links
+        apart = "† devices did not learn together: [radio.tx_power_dbm=-5, seed=1]"  # it has dead links
         assert stdout == f"{file}: {band}; seeds are averaged per evaluation; {apart}\n"
     pdf, again, svg, png = (file.read_bytes() for file in files)
     assert pdf == again

@@ -207,6 +207,17 @@ def test_points_that_did_not_learn_together_are_named(sweep):
     assert "warning: devices did not learn together in 2 of 3 runs, first in seed=2: split" in printed(record)
 
 
+def test_means_of_points_that_did_not_learn_together_are_marked(sweep):
+    reach = Reach(devices=(1, 1), last_mixed_round=(None, None), warnings=("split",))
+    record = sweep(
+        "rounds=1,2", "seed=1:2", came=lambda *values: {"reach": reach} if values == (2, 1) else {}
+    )
+    table = results_table(record)
+    assert list(table.columns[2].cells) == ["0.9000 ± 0", "0.9000 ± 0†"]
+    assert "† includes runs whose devices did not learn together" in table.caption
+    assert [(mark.get_text(), mark.xy) for mark in panel(record, "score_mean").texts] == [("†", (2, 0.9))]
+
+
 # Progress
 
 

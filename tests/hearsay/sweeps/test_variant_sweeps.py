@@ -150,7 +150,7 @@ def test_differences_of_a_variant_with_fewer_values_on_the_axis():
         return TableCell(variant, {"snr": snr_db}, {"variant": variant, "snr": last_db}, seeds)
 
     cells = [cell("Base", 6, 12, 0.25), cell("Base", 12, 12, 0.5), cell("Ours", 6, 6, 0.75)]
-    assert paired_differences(cells, "Base") == [[], [], [0.5]]
+    assert [list(one.differences) for one in paired_differences(cells, "Base")] == [[], [], [0.5]]
 
 
 def test_candidates_without_tuning_get_a_note(tmp_path, capsys):

@@ -35,7 +35,7 @@ def _printed_cells(file):
     lines = [line.removesuffix(r" \\") for line in file.read_text().splitlines() if line.endswith(r"\\")]
     _, (_, _, *snrs), *rows = (line.split(" & ") for line in lines)
     return {
-        (variant, float(snr)): text.replace("$", "").split(r" \pm ")
+        (variant, float(snr)): text.removesuffix(r"$^\dagger$").replace("$", "").split(r" \pm ")
         for variant, _, *texts in rows
         for snr, text in zip(snrs, texts, strict=True)
     }
