@@ -13,7 +13,7 @@ from node.workloads.language.deepseek import UNLIMITED
 from node.workloads.language.problems import MARK
 from node.workloads.language.tasks import TEXT_TEMPERATURE
 from node.workloads.language.token_policy import TokenPolicy, has_tokenizer
-from node.workloads.trained import load_trained, schema_of_run
+from node.workloads.trained import load_of_run, schema_of_run
 from protocol.errors import BadInput
 from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import GenerationRequest
@@ -24,11 +24,9 @@ def generate(request: GenerationRequest) -> None:
     folder = Path(request.run_dir)
     experiment = stored_experiment(folder)
     torch.set_num_threads(experiment.runtime.torch_threads)  # for single bytes, more threads are far slower
-    model = load_trained(experiment, folder / f"device-{request.device}.safetensors")
+    model = load_of_run(experiment, folder, request.device)
     if not all(p.isfinite().all() for p in model.parameters()):
-        raise BadInput(
-            f"{folder}: parameters of device {request.device} are not finite; its training diverged"
-        )
+        raise BadInput(f"{folder}: parameters of the model are not finite; its training diverged")
     form, task, temperature = schema_of_run(experiment, folder).form, experiment.task, request.temperature
     solves = task.has_problems
     if temperature is None:

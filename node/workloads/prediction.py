@@ -1,7 +1,7 @@
 """Predictions of a trained model: from raw rows to the user's labels."""
 
-from collections.abc import Mapping
-from contextlib import chdir
+from collections.abc import Iterator, Mapping
+from contextlib import chdir, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -10,11 +10,12 @@ import torch
 
 from node.learning.inputs import Inputs, forward
 from node.learning.model.own_scaling import own_scaling_in
-from node.workloads.data.collate import Collate, Item
+from node.workloads.data.collate import Item
 from node.workloads.data.integers import for_model
 from node.workloads.data.kinds.custom import call_custom, takes_device
 from node.workloads.data.raw_rows import read_for_encoder, read_for_pretrained, read_rows
 from node.workloads.data.reader import Array
+from node.workloads.data.transformed_images import ImageTransform, TransformedImages, images_in
 from node.workloads.decision import class_names, decide
 from node.workloads.far_rows import FarRows
 from node.workloads.personal_model import load_personal, note_on_choice
@@ -27,9 +28,13 @@ from node.workloads.trained import (
     schema_of_run,
     with_existing_folder,
 )
+from protocol.components.loader import locate_error
 from protocol.data.class_weights import decision_offsets
+from protocol.data.schema import Schema
 from protocol.data.stored import with_decoding
+from protocol.dataset import Dataset
 from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 
 
@@ -63,7 +68,7 @@ def predict(
     if experiment.has_language_model:
         raise BadInput(f"{folder}: has a language model; use hearsay generate")
     personal = None
-    note = ""
+    note = "using the common model" if experiment.has_verdict and not common else ""
     if not common and not isinstance(device, Mapping):
         personal = load_personal(experiment, folder, device)
         note = note_on_choice(experiment, folder, device)
@@ -74,7 +79,12 @@ def predict(
     far = FarRows(schema, own_scaling_in(dict(model.named_buffers())))
     data = with_decoding(experiment.data, schema)
     first = min(device) if isinstance(device, Mapping) else device
-    own = _custom_collate(experiment, first) if schema.form.is_collated else None
+    own = None
+    if schema.form.is_collated:
+        with _users_dataset(experiment, first) as dataset:
+            own = dataset.collate
+    given = rows
+    rows, files, of_transform = _with_transform(given, experiment, schema, first)
     if schema.encoder or data.has_encoder:
         raw = read_for_encoder(rows, data, schema, experiment.folder)
     elif experiment.model.is_pretrained and own is None:
@@ -82,7 +92,7 @@ def predict(
     else:
         raw = read_rows(rows, data, schema, own)
     whose = "the mean" if isinstance(device, Mapping) else f"device {device}"
-    lacks_transform = schema.form.is_normalised
+    lacks_transform = schema.form.is_normalised and rows is given
 
     def outputs_of(x: Inputs) -> torch.Tensor:
         nonlocal lacks_transform
@@ -94,7 +104,7 @@ def predict(
         return outputs
 
     names = np.array(class_names(schema))
-    warnings = final_rounds_warnings(experiment, folder, device) + raw.warnings
+    warnings = final_rounds_warnings(experiment, folder, device) + of_transform + raw.warnings
     probabilities = None
     if schema.labels.kind == "tokens":
         labels = _joined([decide(outputs_of(x), schema, offsets)[0].numpy() for x in raw.batches])
@@ -114,17 +124,42 @@ def predict(
             "wrong; first apply the transform of the test set, such as its Normalize",
         )
     return Prediction(
-        labels, probabilities, tuple(map(str, names)), raw.files, warnings + far.warnings(), note
+        labels, probabilities, tuple(map(str, names)), files or raw.files, warnings + far.warnings(), note
     )
 
 
-def _custom_collate(experiment: Experiment, device: int) -> Collate | None:
+@contextmanager
+def _users_dataset(experiment: Experiment, device: int) -> Iterator[Dataset]:
+    """Call the user's data function again, and work in the folder in which its files are."""
     with chdir("."):
         find_custom_components(experiment)
-        data = experiment.data
-        return call_custom(
-            data, experiment.seed, device if takes_device(data, experiment.seed) else None
-        ).collate
+        data, seed = experiment.data, experiment.seed
+        yield call_custom(data, seed, device if takes_device(data, seed) else None)
+
+
+def _with_transform(
+    rows: Item, experiment: Experiment, schema: Schema, device: int
+) -> tuple[Item, tuple[str, ...], tuple[str, ...]]:
+    """Return the rows, their files and warnings; images pass the test set's transform. Raises BadInput."""
+    has_function = is_custom(experiment.data.kind)
+    images, files = images_in(rows) if has_function or schema.form.is_normalised else (None, ())
+    if images is None:
+        return rows, (), ()
+    transform, problem = None, ""
+    if has_function:
+        try:
+            with _users_dataset(experiment, device) as dataset:
+                transform = ImageTransform.of(dataset, fits=experiment.model.is_pretrained)
+        except Exception as error:  # noqa: BLE001  # of the user's code, as on a host without the data
+            problem = str(error) if isinstance(error, BadInput) else locate_error(error)
+    if transform:
+        return TransformedImages(images, transform, with_labels=schema.form.is_collated), files, ()
+    if schema.form.is_normalised and not schema.form.is_collated:  # a collate function may normalise them
+        raise BadInput(
+            "rows: the run's test images were normalised, and these cannot be transformed in the same way "
+            f"({problem or 'the test set has no `transform`'}); give floats that you have transformed"
+        )
+    return rows, (), (f"rows: no transform of the test set was applied ({problem})",) if problem else ()
 
 
 def _joined(batches: list[Array]) -> Array:

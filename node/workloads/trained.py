@@ -189,16 +189,10 @@ def load_trained(experiment: Experiment, file: Path, schema: Schema | None = Non
 
 def load_of_run(experiment: Experiment, folder: Path, device: Which) -> nn.Module:
     """Return the model of a device, or the mean of several, in evaluation mode; raises BadInput."""
-    if experiment.is_evaluation:
-        raise BadInput(
-            f"{folder}: is an evaluation, which stores no model; use {experiment.model.start_from}"
-        )
     if isinstance(device, Mapping):
         module = load_of_run(experiment, folder, min(device))
         average_(module, {folder / run_files.parameters_file(one): device[one] for one in device})
         return module
-    if not 0 <= device < experiment.devices:
-        raise BadInput(f"device {device}: {folder} has the devices 0 to {experiment.devices - 1}")
     return load_trained(experiment, folder / run_files.parameters_file(device))
 
 

@@ -54,7 +54,7 @@ def test_run_has_the_numbers_and_parameters_that_it_wrote(study, name):
 def test_run_predicts_as_it_did(study, name, table):
     run, expected = hearsay.load(study / name / "run"), pd.read_csv(study / name / "probabilities.csv")
     with warnings.catch_warnings(action="ignore", category=UserWarning):  # of empty cells and long texts
-        found = run.predict_proba(study / table)
+        found = run.predict_proba(study / table, 0)
     pd.testing.assert_frame_equal(found, expected, check_dtype=False, atol=MODEL_TOLERANCE)
 
 

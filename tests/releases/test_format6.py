@@ -54,8 +54,12 @@ def test_personal_model_predicts_as_it_did(study, device):
     )
 
 
+def test_first_device_keeps_its_personal_model_by_default(study):
+    assert_predicts(study / "validation/run", ROWS, study / "validation/personal-0.csv", device=None)
+
+
 def test_site_uses_its_personal_model(study):
-    assert_predicts(study / "sites/site-1", ROWS, study / "sites/personal-1.csv", device=1)
+    assert_predicts(study / "sites/site-1", ROWS, study / "sites/personal-1.csv", device=None)
 
 
 def test_held_model_is_used_only_after_approval(study):

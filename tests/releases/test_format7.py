@@ -60,7 +60,7 @@ def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
 @pytest.mark.parametrize("name", HALF_DONE)
 def test_run_predicts_as_it_did(study, name):
     with pytest.warns(UserWarning, match="far from those of training in load"):
-        found = hearsay.load(study / name / "run").predict_proba(STORED / "rows.csv")
+        found = hearsay.load(study / name / "run").predict_proba(STORED / "rows.csv", 0)
     assert_probabilities(found, name)
 
 

@@ -31,7 +31,7 @@ def folder(tmp_path):
 def test_predictions_and_data_are_the_same(folder, monkeypatch):
     run = hearsay.load(folder)
     rows = {"carrier_hz": [2440000100, 2439999800], "uptime": ["1 days 01:00:00", "2 days 01:00:00"]}
-    assert run.predict(rows) == pytest.approx([94.248215, 93.83647])
+    assert run.predict(rows, 0) == pytest.approx([94.248215, 93.83647])
     monkeypatch.setattr("coordinator.launch.same_data.fingerprints", fingerprints)  # without a process
     refuse_other_data(folder, run.experiment, are_here=True)
 

@@ -82,6 +82,8 @@ def test_results_name_attackers(run, capsys):
     assert "scores without 2 attackers" in headline(run.history)
     assert any("does not protect devices 1, 2, 4" in warning for warning in run.summary.warnings)
     run.model()
+    assert "is an attacker" not in capsys.readouterr().err
+    run.model(0)
     assert "device 0 is an attacker" in capsys.readouterr().err
 
 

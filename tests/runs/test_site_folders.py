@@ -71,8 +71,8 @@ def test_resume_from_local_checkpoints(hold, start, small, whole_run, commands, 
     report = commands.run("report", run.out)
     assert (report.returncode, report.stderr.count("\n")) == (0, 1), report.stderr
     assert "models are at the sites" in report.stderr
-    assert "is in its site folder" in commands.run("predict", run.out, small).stderr
-    assert "in the site folders" in commands.run("predict", run.out, small, "--device=mean").stderr
+    assert "in the site folders" in commands.run("predict", run.out, small).stderr
+    assert "in the site folders" in commands.run("predict", run.out, small, "--device=1").stderr
 
 
 def test_new_site_among_the_starters_of_a_resume_takes_a_model(start, small):

@@ -122,8 +122,9 @@ def assert_sweep_ends_as(sweep, finished):
         assert_same_models(sweep.folder / "points" / point.name, point)
 
 
-def assert_predicts(folder, rows, probabilities, **options):
-    found = hearsay.load(folder).predict_proba(rows, **options)
+def assert_predicts(folder, rows, probabilities, device=0, **options):
+    """Compare with stored probabilities. Releases up to 0.10 used device 0 unless another one was named."""
+    found = hearsay.load(folder).predict_proba(rows, device, **options)
     expected = pd.read_csv(probabilities).select_dtypes("number")
     np.testing.assert_allclose(found, expected, rtol=0, atol=MODEL_TOLERANCE)
 

@@ -7,12 +7,11 @@ from typing import Annotated
 import typer
 
 from hearsay.cli.exits import report_errors
-from hearsay.cli.results.trained import SiteRun, find_trained, hand_to_node, named_device
+from hearsay.cli.results.trained import ModelDevice, SiteRun, find_run, hand_to_node
 from protocol.errors import BadInput
 
 
 def generate(
-    context: typer.Context,
     run_dir: Annotated[
         Path,
         typer.Argument(
@@ -20,7 +19,7 @@ def generate(
         ),
     ],
     prompt: Annotated[str, typer.Argument(metavar="PROMPT", help="Text that the model continues.")] = "",
-    device: Annotated[int, typer.Option(metavar="N", help="Device whose model is used.")] = 0,
+    device: ModelDevice = None,
     temperature: Annotated[
         float | None,
         typer.Option(
@@ -54,9 +53,10 @@ def generate(
     Example: hearsay generate runs/sums "4+1+4-9+5=" --temperature 0
     """
     with report_errors():
+        from coordinator.results.history.chosen_model import choose_devices
         from protocol.wire.node_calls import GenerationRequest
 
-        run_dir, experiment, device = find_trained(run_dir, named_device(context, device), run_id)
+        run_dir, experiment = find_run(run_dir, run_id)
         if not experiment.has_language_model:
             raise BadInput(f"{run_dir}: its model is {experiment.model.kind}; name a run of a language model")
         if bool(prompt) == interactive:
@@ -65,7 +65,7 @@ def generate(
             raise BadInput(f"--temperature {temperature:g}: expected 0, or 0.01 to 100")
         request = GenerationRequest(
             run_dir=str(run_dir),
-            device=device,
+            device=choose_devices(run_dir, device),
             prompt=os.fsencode(prompt).decode(errors="replace"),
             temperature=temperature,
             max_bytes=max_bytes,

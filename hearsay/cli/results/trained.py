@@ -13,6 +13,14 @@ from protocol.errors import BadInput
 if TYPE_CHECKING:
     from protocol.experiment.experiment import Experiment
 
+ModelDevice: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        metavar="N|mean",
+        help="Device whose model is used (default: the mean over devices, which export writes; if models are "
+        "personal, the first device; in a site folder, its device).",
+    ),
+]
 SiteRun: TypeAlias = Annotated[
     str,
     typer.Option(
@@ -73,12 +81,6 @@ def choose_model(folder: Path, run_id: str) -> Path:
     return folder
 
 
-def named_device(context: typer.Context, device: int) -> int | None:
-    """Return the value of --device; None if the user has not given it."""
-    source = context.get_parameter_source("device")
-    return None if source and source.name == "DEFAULT" else device
-
-
 def find_run(run_dir: Path, run_id: str) -> "tuple[Path, Experiment]":
     """Return folder and experiment of a run or its last stage; raises BadInput if its model is unknown."""
     from protocol.experiment.checks.script import require_known_model
@@ -87,37 +89,7 @@ def find_run(run_dir: Path, run_id: str) -> "tuple[Path, Experiment]":
     run_dir = choose_model(run_dir, run_id)
     experiment = stored_experiment(run_dir)
     require_known_model(experiment, run_dir)
-    if experiment.is_evaluation:
-        raise BadInput(f"{run_dir}: an evaluation stores no model; name {experiment.model.start_from}")
     return run_dir, experiment
-
-
-def find_trained(run_dir: Path, device: int | None, run_id: str = "") -> "tuple[Path, Experiment, int]":
-    """Return folder, experiment and device of a run or its last stage; raises BadInput without a model.
-
-    device: None: that of a site folder, else the first that is no relay.
-    """
-    from protocol.host.storage.run_files import parameters_file
-    from protocol.stored.site import read_site
-
-    run_dir, experiment = find_run(run_dir, run_id)
-    site = read_site(run_dir)
-    if device is None:
-        device = site.device if site else experiment.aggregation.num_relays
-    if site and device != site.device:
-        raise BadInput(f"--device {device}: {run_dir} is the site folder of device {site.device}")
-    if not 0 <= device < experiment.devices:
-        raise BadInput(f"--device {device}: {run_dir} has the devices 0 to {experiment.devices - 1}")
-    if not (run_dir / parameters_file(device)).is_file():
-        if experiment.runtime.site_files == "local" and not site:
-            raise BadInput(
-                f"{run_dir}: with runtime.site_files = local, the model of device {device} is in its site "
-                f"folder; name that folder, on its host"
-            )
-        raise BadInput(
-            f"{run_dir}: has no parameters of device {device}; the run is in progress or has failed"
-        )
-    return run_dir, experiment, device
 
 
 def hand_to_node(*arguments: str) -> NoReturn:

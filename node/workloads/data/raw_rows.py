@@ -291,6 +291,11 @@ def _inputs(items: list[Item], data: Data, form: SampleForm) -> Inputs:
     samples = [_without_label(item, form) for item in items]
     if data.kind == "leaf" and isinstance(samples[0], str | list):
         samples = list(leaf_samples(samples))
+    if form.is_normalised and any(as_numpy(one).dtype == np.uint8 for one in samples):
+        raise BadInput(
+            f"{WHERE}: are uint8 pixels, but the run's test images were normalised; give floats that you "
+            "have transformed in the same way, or files or PIL images if the test set has a `transform`"
+        )
     x = stack_samples(samples, WHERE)
     if form.dtype == "other":
         return x

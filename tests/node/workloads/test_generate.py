@@ -130,10 +130,10 @@ def test_prompts_without_an_answer(trained, shell, tmp_path):
     (tmp_path / "small" / "device-0.safetensors").touch()
     for arguments, reason in {
         (run, ""): "PROMPT: expected some text, or --interactive",
-        (run, "1+1=", "--device", 2): f"--device 2: {run} has the devices 0 to 1",
+        (run, "1+1=", "--device", 2): f"device 2: {run} has the devices 0 to 1",
         (run, "1+1=", "--temperature", "nan"): "--temperature nan: expected 0, or 0.01 to 100",
         (tmp_path / "small", "1+1="): "its model is mlp; name a run of a language model",
-        (tmp_path / "started", "1+1="): "has no parameters of device 0; the run is in progress or has failed",
+        (tmp_path / "started", "1+1="): "in progress or has failed, and then hearsay resume may continue it",
     }.items():
         code, stdout, stderr = shell("generate", *arguments)
         assert (code, stdout) == (2, "")

@@ -83,7 +83,26 @@ def test_export_predicts_in_plain_torch_as_the_manual_says(shell, commands, tmp_
     assert written[names].to_numpy() == pytest.approx(plain, abs=1e-5)
     assert hearsay.load(run).predict_proba(table[1:15]).to_numpy() != pytest.approx(plain[1:15], abs=1e-4)
     code, _, stderr = shell("predict", run, tmp_path / "t.csv", "--device", "median")
-    assert (code, stderr) == (2, "hearsay: --device median: expected the number of a device, or mean\n")
+    assert (code, stderr) == (2, "hearsay: device median: expected the number of a device, or mean\n")
+
+
+@pytest.mark.processes
+def test_commands_predict_with_the_model_that_export_writes(shell, commands, tmp_path):
+    x = np.random.default_rng(3).normal(size=(200, 2))
+    table = pd.DataFrame(x, columns=["a", "b"]).assign(label=np.where(x[:, 0] > 0, "up", "down"))
+    table.assign(split=["train"] * 150 + ["test"] * 50).to_csv(tmp_path / "t.csv", index=False)
+    (tmp_path / "e.toml").write_text(EXPERIMENT.replace("devices = 2", 'devices = 4\nmethod = "dpsgd"'))
+    assert shell("run", tmp_path / "e.toml", "--no-figure", "--out", tmp_path / "run")[0] == 0
+    run = hearsay.load(tmp_path / "run")
+    exported = load_file(run.save_model(tmp_path / "m") / "model.safetensors")
+    torch.testing.assert_close(run.model().state_dict(), exported)
+    mean = run.predict_proba(table, "mean").to_numpy()
+    assert run.predict_proba(table).to_numpy() == pytest.approx(mean)
+    assert run.predict_proba(table, 0).to_numpy() != pytest.approx(mean, abs=1e-4)
+    written = pd.read_csv(
+        io.StringIO(commands.run("predict", run.folder, tmp_path / "t.csv", "--probabilities").stdout)
+    )
+    assert written.iloc[:, 1:].to_numpy() == pytest.approx(mean, abs=1e-6)
 
 
 @pytest.mark.parametrize(

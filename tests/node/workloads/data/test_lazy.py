@@ -2,6 +2,7 @@
 
 import json
 import random
+from contextlib import nullcontext
 
 import numpy as np
 import pytest
@@ -164,7 +165,7 @@ def test_padding_gets_no_prediction(own):
     [(-2.0, -2.0, True), (0.5, 255.0, True), (-2.0, 0.5, False), (1.1, 1.1, False)],
     ids=["normalised", "unscaled", "augmented", "bicubic"],
 )
-def test_raw_pixels_get_one_warning_after_a_transform(
+def test_raw_pixels_are_refused_and_floats_warn_after_a_transform(
     own, monkeypatch, capsys, tmp_path, is_lazy, train, test, is_normalised
 ):
     def images(pixel):
@@ -184,8 +185,10 @@ def test_raw_pixels_get_one_warning_after_a_transform(
         return sum("apply the transform" in one for one in found.warnings)
 
     raw = np.full((2 * EVALUATION_BATCH + 1, 1, 2, 2), 200, np.uint8)
-    assert num_warnings(raw) == is_normalised
+    with pytest.raises(BadInput, match="are uint8 pixels") if is_normalised else nullcontext():
+        assert num_warnings(raw) == 0
     prepared = raw / 255
+    assert num_warnings(prepared) == is_normalised
     prepared[EVALUATION_BATCH] = -0.01
     assert num_warnings(prepared) == 0
     save_description(data, schema, (), tmp_path)
