@@ -29,11 +29,12 @@ def folder_of(tmp_path, monkeypatch, settings, saved):
         (ATTACKED, range(4), {1: 1, 2: 1, 3: 1}),
         ({"aggregation": {"kind": "server"}}, range(4), 0),
         (SERVERS, [0, 2, 3], {0: 2}),
+        ({"training": {"device_weights": "samples"}}, [1, 2], 1),
         ({"aggregation": {"kind": "none"}}, range(4), 0),
         ({"model": {"local": ["1.*"]}}, [1, 2], 1),
         ({"model": {"local": ["1.*"]}} | ATTACKED, range(4), 1),
     ],
-    ids=["all", "lost", "attacker", "server", "lost server", "alone", "personal", "personal attacker"],
+    ids=["all", "lost", "attacker", "server", "lost server", "no log", "alone", "local", "local attacker"],
 )
 def test_default_is_the_mean_unless_models_are_personal(tmp_path, monkeypatch, settings, saved, expected):
     assert choose_devices(folder_of(tmp_path, monkeypatch, settings, saved), None) == expected
