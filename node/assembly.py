@@ -207,7 +207,7 @@ def _create_trainer(
         averages_exactly=averages_exactly(experiment),
         private=private,
         compute=experiment.device.compute,
-        caps_loss=experiment.validation.cap_loss,
+        caps_loss=experiment.caps_loss,
     )
 
 

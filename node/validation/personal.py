@@ -208,7 +208,7 @@ class PersonalModels:
             seed=experiment.seed,
             device=device,
             num_rounds=num_rounds,
-            caps_loss=experiment.validation.cap_loss,
+            caps_loss=experiment.caps_loss,
         )
         best = model.copy_state()
         best_round = 0

@@ -152,8 +152,14 @@ class UncheckedExperiment(Section):
     @property
     def scales_labels(self) -> bool:
         """Whether model and loss use the mean and the standard deviation of the labels."""
-        can_scale = self.model.kind == "tabular" or (self.model.kind == "mlp" and self.model.scale_labels)
+        is_asked = self.model.kind == "mlp" and self.model.scale_labels and self.data.kind == "table"
+        can_scale = self.model.kind == "tabular" or is_asked
         return can_scale and self.task.kind == "regression" and self.data.standardise
+
+    @property
+    def caps_loss(self) -> bool:
+        """Whether the validation loss is capped; a custom task keeps its own."""
+        return self.validation.cap_loss and self.task.kind in ("classification", "multilabel")
 
     @property
     def recipe_keys(self) -> tuple[str, ...]:

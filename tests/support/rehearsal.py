@@ -220,7 +220,10 @@ class _Wire(Port, Transport):
         pass
 
 
+BY_HAND = {"device": {"cycles_per_sample": 2e6, "tx_circuit_power_w": 0.0}, "radio": {"grid": "continuous"}}
+"""Costs that do not depend on the model, for tests that calculate times and energies by hand."""
 SMALL = {
+    **BY_HAND,
     "devices": 4,
     "rounds": 6,
     "data": {"kind": "synthetic", "num_samples": 200, "num_features": 8, "num_classes": 3},
@@ -251,8 +254,8 @@ def with_settings(*settings):
 def scripted(*, devices=3, local_steps=2, **sections):
     """Return a small experiment whose devices are scripts."""
     training = {"loop": "script", "local_steps": local_steps} | sections.pop("training", {})
-    codec = SMALL["codec"] | sections.pop("codec", {})
-    return Experiment.model_validate({"devices": devices, "training": training, "codec": codec} | sections)
+    small = {name: SMALL[name] | sections.pop(name, {}) for name in ("codec", *BY_HAND)}
+    return Experiment.model_validate({"devices": devices, "training": training} | small | sections)
 
 
 def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_every=0, resumes=None):

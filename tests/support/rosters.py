@@ -9,6 +9,7 @@ from tests.support.builders import make_ready
 
 
 def roster(devices=4, kind="ring", **sections):
+    sections.setdefault("device", {"cycles_per_sample": 2e6})  # these devices count no operations
     experiment = Experiment(devices=devices, rounds=3, graph=Graph(kind=kind), **sections)
     return Roster(experiment, "run-1", "/nowhere", lay_out(experiment))
 

@@ -44,6 +44,10 @@ local_steps = 1
 packet_bytes = 64
 [radio]
 tx_power_dbm = 0
+grid = "continuous"
+[device]
+cycles_per_sample = 2e6
+tx_circuit_power_w = 0
 [resources]
 gpus = "none"  # what is held against numbers and bits is the same on every host
 """

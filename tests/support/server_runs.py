@@ -11,6 +11,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import chosen
 from protocol.link.channel import frame_layout
 from protocol.partition import partition
+from tests.support.rehearsal import BY_HAND
 
 NUM_VALUES = 8
 CLEAR = {"kind": "digital", "snr": "given", "snr_db": 60.0, "fading": "none", "modulation": "qpsk"}
@@ -29,7 +30,8 @@ def quadratic(*, devices=4, rounds=6, **sections):
         "task": {"kind": "quadratic"},
         "training": {"local_steps": 3, "learning_rate": 0.1, "evaluate_every": 0},
         "aggregation": {"kind": "server"},
-        "radio": {"kind": "ideal"},
+        "radio": BY_HAND["radio"] | {"kind": "ideal"},
+        "device": BY_HAND["device"],
         "runtime": {"checkpoint_every": 0},
     }
     merged = {name: usual.get(name, {}) | sections.get(name, {}) for name in usual | sections}

@@ -4,6 +4,7 @@ from collections import Counter
 from typing import TypeAlias
 
 from coordinator.results.history.history import History
+from protocol.experiment.cycles import needs_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
 
@@ -40,7 +41,7 @@ def run_choices(run: History, experiment: Experiment) -> Choices:
         degrees = Counter(device for edge in started.edges for device in edge.devices)
         lowest = min(1 / (1 + max(degrees.values(), default=0)), experiment.radio.duty_cycle)
         choices["radio.contention.send_probability"] = "by round" if started.links_change else lowest
-    if experiment.device.cycles_per_sample == "auto":
+    if needs_flops(experiment):
         cycles = started.flops_per_sample / experiment.device.flops_per_cycle
         choices["device.cycles_per_sample"] = "by step" if started.has_script else cycles
     if started.uses_gpus is not None and experiment.resources.gpus == "auto":

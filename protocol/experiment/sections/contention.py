@@ -33,7 +33,8 @@ class Contention(Section):
         When(
             "radio.access = csma",
             "radio.cast = unicast or aggregation.kind = server",
-            "unless radio.sensing = power or unless radio.phy.kind = oqpsk or radio.snr = trace|none",
+            "unless radio.sensing = power or unless radio.phy.kind = oqpsk"
+            " or unless radio.snr = geometry|given|matrix",
         ),
     ] = 1024
     """Each collision doubles the contention window up to this size. A larger `window_min` is kept."""

@@ -116,7 +116,9 @@ def _lowest_hz(experiment: Experiment) -> float:
 def has_room(experiment: Experiment) -> bool:
     """Say whether the grid leaves room for computing; its length must be known, and rounds synchronous."""
     return (
-        experiment.radio.grid == "fitted"
+        (experiment.radio.grid, experiment.radio.access) == ("fitted", "tdma")
+        and experiment.radio.kind != "ideal"
+        and experiment.aggregation.kind != "none"
         and experiment.runtime.clock != "wall"
         and not experiment.training.is_adaptive
         and not (experiment.aggregation.staleness_rounds or experiment.overlap_steps)

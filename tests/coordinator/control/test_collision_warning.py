@@ -8,7 +8,7 @@ from tests.support.rosters import started
 @pytest.mark.parametrize(
     ("radio", "remedy"),
     [
-        ({"access": "csma"}, "set radio.cast = unicast"),
+        ({"access": "csma", "sensing": "graph"}, "set radio.cast = unicast"),
         (
             {"access": "aloha", "contention": {"send_probability": 0.9}},
             "lower radio.contention.send_probability",
@@ -23,27 +23,9 @@ def test_many_collisions_get_a_warning(radio, remedy):
 
 
 @pytest.mark.parametrize(
-    ("radio", "sections", "words"),
-    [
-        ({}, {}, "would hear each other"),
-        ({"access": "aloha"}, {"mobility": {"kind": "random_waypoint"}}, "would hear each other"),
-        ({}, {"devices": 130}, "among the first 128 devices, 8,001 pairs"),
-        ({}, {"kind": "complete"}, None),
-        ({}, {"kind": "random_pairs"}, None),
-        ({}, {"aggregation": {"kind": "server"}}, None),
-        ({"snr": "given"}, {}, None),
-        ({"sensing": "power"}, {}, None),
-        ({"sensing": "power", "contention": {"detection_snr_db": 90}}, {}, "below the 90 dB"),
-    ],
+    ("radio", "words"),
+    [({}, None), ({"sensing": "graph"}, None), ({"contention": {"detection_snr_db": 90}}, "below the 90 dB")],
 )
-def test_a_graph_that_differs_from_the_range_gets_a_warning(radio, sections, words):
-    warnings = started(radio={"access": "csma"} | radio, **sections).warnings()
+def test_links_that_are_too_weak_to_detect_get_a_warning(radio, words):
+    warnings = started(radio={"access": "csma"} | radio).warnings()
     assert [words in one for one in warnings if one.startswith("radio.sensing")] == [True] * bool(words)
-
-
-@pytest.mark.parametrize(("across_db", "is_heard"), [("30", True), ("-10", False), ("nan", False)])
-def test_real_hidden_terminals_get_no_warning(tmp_path, across_db, is_heard):
-    file = tmp_path / "snr.txt"
-    file.write_text(f"{across_db},30,{across_db},30\n30,{across_db},30,{across_db}\n" * 2)
-    warnings = started(radio={"access": "csma", "snr": "matrix", "snr_file": str(file)}).warnings()
-    assert any("2 pairs, such as devices 0 and 2, would hear" in one for one in warnings) == is_heard

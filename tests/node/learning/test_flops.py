@@ -32,7 +32,7 @@ def test_a_step_has_six_operations_for_each_product(layer, shape, products):
 
 def test_auto_costs_what_the_model_costs():
     settings = {"devices": 2, "rounds": 1, "model": {"kind": "mlp", "hidden": []}}
-    auto = experiment_of(**settings, device={"flops_per_cycle": 2})
+    auto = experiment_of(**settings, device={"cycles_per_sample": "auto", "flops_per_cycle": 2})
     flops = 4 * auto.data.num_features * auto.data.num_classes  # the input needs no gradient
     assert describe(auto).flops_per_sample == flops
     by_hand = experiment_of(**settings, device={"cycles_per_sample": flops / 2})

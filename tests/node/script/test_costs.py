@@ -106,7 +106,7 @@ def test_a_given_number_is_not_counted():
 
 def test_few_steps_of_a_long_run_are_counted_and_the_others_cost_as_much_per_sample():
     model, sizes = nn.Linear(4, 2), [1 + number % 7 for number in range(10_000)]
-    costs, num_observed = StepCosts(scripted(), model), 0
+    costs, num_observed = StepCosts(scripted(device=AUTO), model), 0
     costs.listen()
     for size in sizes:
         if is_observed():
@@ -114,19 +114,19 @@ def test_few_steps_of_a_long_run_are_counted_and_the_others_cost_as_much_per_sam
             backward(model, torch.ones(size, 4))
         costs.step(size)
     assert costs.end_round() == 32 * sum(sizes)
-    assert num_observed == 110
+    assert num_observed == 90
     costs.stop()
 
 
-def test_unfreezing_in_a_gap_is_charged_from_the_next_step_on():
+def test_unfreezing_in_a_gap_is_charged_within_ten_steps():
     model = nn.Sequential(nn.Linear(4, 4).requires_grad_(False), nn.Linear(4, 2))
 
     def step(number):
-        model[0].requires_grad_(number >= 12)
+        model[0].requires_grad_(number >= 32)
         backward(model, torch.ones(8, 4))
 
     frozen, unfrozen = 32 + 2 * 16, 2 * 32 + 3 * 16
-    assert cycles_of(model, step, 30) == 8 * (13 * frozen + 17 * unfrozen)
+    assert cycles_of(model, step, 60) == 8 * (40 * frozen + 20 * unfrozen)
 
 
 @pytest.mark.parametrize("checkpoint", [4, 5, 14, 15])
@@ -145,7 +145,7 @@ def test_resumed_script_repeats_its_costs_although_the_work_of_its_steps_varies(
                     backward(model, torch.ones(1 + step, 4))
                     peer.step(num_samples=8)
 
-        return [report.cost for report in rehearse(scripted(), script=script).reports[1]]
+        return [report.cost for report in rehearse(scripted(device=AUTO), script=script).reports[1]]
 
     whole, resumed = run(0), run(checkpoint)
     assert resumed == whole[-len(resumed) :]
@@ -166,8 +166,7 @@ def test_the_ledger_equals_that_of_the_right_number_also_after_a_checkpoint_with
                     backward(model, torch.ones(8, 4))
                     peer.step(num_samples=8)
 
-        experiment = scripted(device=settings, radio={"grid": "continuous"})  # which needs no estimate
-        return [report.cost for report in rehearse(experiment, script=script).reports[1]]
+        return [report.cost for report in rehearse(scripted(device=settings), script=script).reports[1]]
 
     expected = run(0, cycles_per_sample=16)
     assert run(0, **AUTO, flops_per_cycle=2) == expected

@@ -108,15 +108,15 @@ def test_an_override_displaces_only_its_part(init, override, displaced, name):
     assert experiment.training.optimiser == ("sgd" if displaced == "optimiser" else "adamw")
     assert experiment.validation.is_on == (displaced != "validation")
     assert experiment.validation.verdict == (displaced != "validation" and experiment.has_site_data)
-    assert experiment.validation.cap_loss == (displaced != "validation")
+    assert experiment.caps_loss
     assert override.partition("=")[0] not in experiment.recipe_keys
 
 
 def test_a_later_regression_drops_the_cap_of_the_loss(init, tmp_path):
     init((X > 0).astype(int))
     text, _ = table_experiment(tmp_path / "0.csv", "", (), tmp_path)
-    assert tomllib.loads(text)["validation"]["cap_loss"]
-    assert not with_overrides(tomllib.loads(text), ["task.kind=regression"], source="").validation.cap_loss
+    assert with_overrides(tomllib.loads(text), [], source="").caps_loss
+    assert not with_overrides(tomllib.loads(text), ["task.kind=regression"], source="").caps_loss
 
 
 def test_sgd_learns_a_curve(init):

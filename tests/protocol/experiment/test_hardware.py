@@ -169,7 +169,7 @@ def test_hardware_by_hand():
     devices = fleet(UNLIKE)
     assert [own.local_step_air_s for own in devices] == pytest.approx([0.02, 0.005, 0.1])
     assert [own.local_step_j for own in devices] == pytest.approx([2e-3, 8e-3, 5e-3])
-    assert [own.tx_power_w for own in devices] == pytest.approx([1, 0.1, 1e-3])
+    assert [own.tx_power_w for own in devices] == pytest.approx([1.07, 0.17, 0.071])  # with rx_power_w
     assert {(own.rx_power_w, own.idle_power_w) for own in devices} == {(0.07, 0.01)}
     assert [hardware(UNLIKE, device) for device in range(3)] == list(devices)
 

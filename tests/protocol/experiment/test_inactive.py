@@ -159,7 +159,7 @@ OTHER = {
     "radio.contention.sensing_snr_db": -30.0,
     "radio.contention.detection_snr_db": 90.0,
     "radio.contention.capture_db": 90.0,
-    "radio.sensing": "power",
+    "radio.sensing": "graph",
     "radio.phy.decoder": "soft",
     "radio.shared_bandwidth": True,
     "radio.interference": "none",

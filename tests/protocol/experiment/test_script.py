@@ -37,8 +37,6 @@ def test_a_script_has_an_open_end_and_keeps_its_settings_in_files_and_messages(f
         ("rounds=30", "rounds: has no effect"),
         ("data.test_fraction=0.1", "data.test_fraction: has no effect"),
         ("data.partition=random:sample", "split the data in the script"),
-        ("device.cycles_per_sample=auto radio.grid=fitted", "radio.grid = fitted: needs the cycles"),
-        ("device.cycles_per_sample=auto radio.doppler_hz=3", "radio.doppler_hz = 3: needs the cycles"),
         ("training.device_weights=samples runtime.start_devices=2", "training.device_weights = equal"),
         ("training.evaluate_every=0", "training.evaluate_every"),
         ("training.local_steps=adaptive", "training.local_steps"),

@@ -25,6 +25,7 @@ TDMA = Radio(**ARQ)
 
 
 def plan(radio, *, num_colours=3, max_degree=2, slowest="bpsk", kind="gossip"):
+    radio = radio.model_copy(update={"grid": "continuous"})
     experiment = Experiment(radio=radio, codec=Codec(packet_bytes=64), aggregation=Aggregation(kind=kind))
     return plan_access(
         experiment,

@@ -109,7 +109,7 @@ def link_reports(run):
 
 @pytest.mark.parametrize("bad_packets", ["erase", "accept"])
 def test_collided_packets_are_lost(bad_packets):
-    radio = {"access": "aloha", "symmetric": False, "bad_packets": bad_packets}
+    radio = {"access": "aloha", "sensing": "graph", "symmetric": False, "bad_packets": bad_packets}
     run = rehearse(experiment_of(radio=NOISELESS | radio | {"snr_db": 9 if bad_packets == "accept" else 60}))
     ring = [(a, (a + step) % 4) for a in range(4) for step in (1, 3)]
     medium, _ = medium_of(4, ring, **radio)

@@ -22,7 +22,13 @@ from tests.support.builders import make_cost, make_link, make_report, make_total
 
 U = 2.0**-20
 RADIO = Radio(tx_power_dbm=30, bandwidth_hz=2.0**20, arq="selective_repeat")
-DEVICE = Device(cpu_hz=2.0**30, switched_capacitance=2.0**-90, rx_power_w=2.0**-4, idle_power_w=2.0**-5)
+DEVICE = Device(
+    cpu_hz=2.0**30,
+    switched_capacitance=2.0**-90,
+    rx_power_w=2.0**-4,
+    idle_power_w=2.0**-5,
+    tx_circuit_power_w=0,
+)
 FRAME, RETRANSMISSION, ACK = 8672, 2560, 512
 """Time units of a whole frame, of 8 retransmitted packets with their bitmap, and of an acknowledgement."""
 
@@ -82,7 +88,7 @@ def reports(devices, round_=0):
 
 
 def test_example_airtimes():
-    experiment = Experiment(radio=RADIO, codec=Codec(packet_bytes=64))
+    experiment = Experiment(radio=RADIO, device=DEVICE, codec=Codec(packet_bytes=64))
     layout = frame_layout(experiment, 480)
     access = plan_access(experiment, layout, num_colours=3, max_degree=2)
     assert access.packets_airtime_s(32 * 512.0, "qpsk") + access.side_airtime_s(0) == FRAME * U
@@ -166,7 +172,9 @@ def test_energy_balance_of_a_complete_graph():
     The total of the devices also includes computing and idling.
     """
     num_devices, tx_w, rx_w = 6, 10 ** (13.7 / 10) / 1000, 0.07
-    experiment = Experiment(radio=Radio(tx_power_dbm=13.7), device=Device(rx_power_w=rx_w))
+    experiment = Experiment(
+        radio=Radio(tx_power_dbm=13.7), device=Device(rx_power_w=rx_w, tx_circuit_power_w=0)
+    )
     devices = [Ledger(hardware(experiment, device)) for device in range(num_devices)]
     on_air_j = []
     for sender, book in enumerate(devices):
