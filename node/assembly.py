@@ -28,7 +28,6 @@ from node.learning.global_state.device_globals import SharedArrays, require_own_
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
-from node.learning.privacy.accountant import SpendingNoise, plan_privacy
 from node.learning.privacy.steps import PrivateSteps, private_steps
 from node.learning.slowdown import SlowdownMeter
 from node.learning.source import Share
@@ -219,9 +218,6 @@ def _join_run(
     experiment = session.welcome.experiment
     device = session.welcome.device
     num_samples = data.share.num_samples if device in learners(experiment) else 0
-    noise = of_worker(SpendingNoise) or SpendingNoise()
-    if learner.private:
-        noise.add(experiment.privacy, plan_privacy(experiment, device, num_samples))
     return take_part(
         session,
         learner.model,
@@ -238,7 +234,6 @@ def _join_run(
         score=score_of(learner.task),
         flops_per_sample=learner.flops_per_sample,
         warnings=learner.warnings,
-        spending_noise=noise.multiplier,
         needs_parameters=learner.needs_parameters,
     )
 

@@ -30,7 +30,6 @@ from coordinator.results.summary.evaluation_cost import evaluation_warnings
 from coordinator.results.summary.validity import late_warnings, missing_models, privacy_spent, spent_budgets
 from protocol.errors import BadInput
 from protocol.host.loss import Cause, Loss
-from protocol.unspent_epsilon import unspent_epsilon_warnings
 from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages.from_device import Done, Ready, Report
 
@@ -142,9 +141,6 @@ class Recorder:
                 *self._launcher_warnings,
                 *ready[min(ready)].warnings,
                 *self._roster.warnings(),
-                *unspent_epsilon_warnings(
-                    self._roster.experiment, *(m.ready.spending_noise if m.ready else None for m in members)
-                ),
                 *evaluation_warnings(
                     self._roster.experiment,
                     num_samples=started.num_samples,

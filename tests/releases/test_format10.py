@@ -71,6 +71,15 @@ def test_private_run_adds_to_the_steps_that_it_has_spent(shell, study):
 
 
 @pytest.mark.processes
+def test_new_point_of_a_stored_study_keeps_the_noise_for_all_rounds(study):
+    folder = study / "privacy"
+    runs = hearsay.run_all({"new": folder / "experiment.toml"}, out=folder, progress=False)
+    stored = hearsay.load(folder / "run").summary.epsilon_per_device
+    assert runs["new"].summary.epsilon_per_device == pytest.approx(stored)
+    assert max(stored) < 2.5
+
+
+@pytest.mark.processes
 def test_device_leaves_when_the_rest_of_its_budget_is_spent(shell, study):
     run = resume(shell, study / "table")
     assert list(run.devices["end"]) == ["left", "finished"]

@@ -79,12 +79,11 @@ def test_plan_counts_only_steps_within_the_budget():
     assert limited.theory.unknown.startswith("privacy.noise_multiplier")
 
 
-def test_run_and_plan_agree_on_an_unspent_epsilon(hearsay, small):
+def test_run_and_plan_agree_that_sampled_clients_spend_their_epsilon(hearsay, small):
     settings = ["method=fedavg", "devices=4", "rounds=16", "aggregation.participation=0.25"]
     settings += ["privacy.epsilon=8", "resources.devices_per_process=2"]
     code, stdout, stderr = hearsay(small, *settings).finish()
     assert code == 0, stderr
     summary, plan = json.loads(stdout), make_plan(load(small, settings))
     assert summary["epsilon"] == pytest.approx(plan.epsilon)
-    [advice] = [line for line in plan.warnings if "privacy.noise_multiplier = " in line]
-    assert advice in summary["warnings"]
+    assert all(7.8 < epsilon <= 8 for epsilon in summary["epsilon_per_device"])

@@ -18,7 +18,6 @@ from protocol.experiment.sections.learning import Training
 from protocol.experiment.sections.privacy import LEAST_NOISE, Privacy
 from protocol.stored.privacy_spent import PrivacyPhase, PrivacySpent
 from protocol.training_rounds import training_rounds
-from protocol.unspent_epsilon import ENOUGH_SPENT
 
 ORDERS = (*(1 + tenths / 10 for tenths in range(1, 100)), *range(12, 64), 128, 256, 512)
 """Those of Opacus, and three more, without which epsilon never is below 0.1."""
@@ -38,18 +37,19 @@ def sampling_rate(training: Training, num_samples: int) -> float:
     return min(1.0, training.batch_size / num_samples)
 
 
-def with_noise(experiment: Experiment, num_samples: int) -> Privacy:
+def with_noise(experiment: Experiment, device: int, num_samples: int) -> Privacy:
     """Return the privacy settings of a device, with the noise and budget that `privacy.epsilon` implies.
 
     The noise depends only on the settings and the number of samples, so a device that resumes finds the same.
-    It allows for training in every round.
     Raises BadInput if no noise is enough.
     """
     privacy = experiment.privacy
     if not privacy.epsilon:
         return privacy
     rate = sampling_rate(experiment.training, num_samples)
-    num_steps = max(1, experiment.rounds * experiment.training.steps_per_round(num_samples))
+    is_for_all = privacy.noise_for == "all_rounds"
+    num_rounds = experiment.rounds if is_for_all else len(training_rounds(experiment, device))
+    num_steps = max(1, num_rounds * experiment.training.steps_per_round(num_samples))
     try:
         noise = _noise_multiplier(privacy.budget, privacy.delta, rate, num_steps)
     except ValueError as error:
@@ -67,7 +67,7 @@ def plan_privacy(experiment: Experiment, device: int, num_samples: int) -> Priva
     if not num_samples:
         return PrivacySpent(steps=0, epsilon=0.0)
     rate = sampling_rate(experiment.training, num_samples)
-    accountant = Accountant(with_noise(experiment, num_samples), rate)
+    accountant = Accountant(with_noise(experiment, device, num_samples), rate)
     accountant.require_a_step(device)
     rounds = training_rounds(experiment, device)
     steps_per_round = experiment.training.steps_per_round(num_samples)
@@ -78,28 +78,6 @@ def plan_privacy(experiment: Experiment, device: int, num_samples: int) -> Priva
         ended_in_round=next(iter(rounds[steps // steps_per_round :]), None) if steps_per_round else None,
         phases=accountant.phases(steps),
     )
-
-
-class SpendingNoise:
-    """Finds the common noise multiplier with which devices spend `privacy.epsilon` in their planned steps."""
-
-    def __init__(self) -> None:
-        self.multiplier: float | None = 0.0
-        """The least that suffices for all devices so far; None if there is no reason to lower the noise."""
-
-    def add(self, privacy: Privacy, planned: PrivacySpent) -> None:
-        """Take the plan of a further device into account."""
-        is_least = any(phase.noise_multiplier <= LEAST_NOISE for phase in planned.phases)
-        if not privacy.epsilon or planned.epsilon >= ENOUGH_SPENT * privacy.budget or is_least:
-            self.multiplier = None
-        if self.multiplier is None or not planned.phases:
-            return
-        [phase] = planned.phases
-        so_far = phase.model_copy(update={"noise_multiplier": self.multiplier})
-        if not self.multiplier or _epsilon([so_far], privacy.delta) > privacy.budget:  # a search is slow
-            self.multiplier = _noise_multiplier(
-                privacy.budget, privacy.delta, phase.sampling_rate, phase.steps
-            )
 
 
 @lru_cache(maxsize=256)

@@ -180,5 +180,5 @@ def private_steps(
     if not experiment.privacy.is_on:
         return None
     rate = sampling_rate(experiment.training, num_samples)
-    privacy = with_noise(experiment, num_samples)
+    privacy = with_noise(experiment, device, num_samples)
     return PrivateSteps(module, privacy, rate, num_samples, seed=experiment.seed, device=device)

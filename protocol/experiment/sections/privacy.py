@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.section import Section
 
 LEAST_NOISE = 0.1
@@ -18,6 +19,9 @@ class Privacy(Section):
     epsilon: Annotated[float, Field(ge=0, le=1000)] = 0.0
     """Epsilon of the whole run, per row and not per person. Each device derives its noise from it, and
     never exceeds it. 0 leaves the noise to `noise_multiplier`."""
+    noise_for: Annotated[Literal["own_rounds", "all_rounds"], When("epsilon != 0")] = "own_rounds"
+    """The rounds over which a device spreads `epsilon`. `own_rounds`: those in which the seed samples it and
+    keeps it awake. `all_rounds`: the whole run, so a device that rests has more noise than it needs."""
     noise_multiplier: Annotated[float, Field(ge=0, le=10_000)] = 0.0
     """Standard deviation of the noise on a batch's sum of gradients, divided by `clip_norm`. It is at least
     0.1. If both this and `epsilon` are 0, there is no privacy."""

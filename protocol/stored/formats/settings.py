@@ -57,6 +57,7 @@ FORMER_DEFAULTS: Mapping[Release, Mapping[str, object]] = {
         "device.cycles_per_sample": 2e6,
         "device.tx_circuit_power_w": 0.0,
         "model.scale_labels": False,
+        "privacy.noise_for": "all_rounds",
         "radio.grid": "continuous",
         "radio.sensing": "graph",
         "validation.cap_loss": False,

@@ -161,9 +161,6 @@ class Ready(Message):
     """Of device 0: operations of a local step per sample; 0: not counted."""
     warnings: tuple[str, ...] = ()
     """Repeated draws of the data, and of device 0, results of custom components that the run does not use."""
-    spending_noise: Annotated[float, Field(ge=0, allow_inf_nan=False)] | None = None
-    """The noise multiplier that spends `privacy.epsilon`, if the devices of this process leave much of it
-    unspent. It follows from the settings and their `num_samples`."""
     needs_parameters: bool = False
     """Whether the device has no model of `model.start_from`, and must get that of a neighbour."""
     stored: StoredRounds | None = None

@@ -52,7 +52,7 @@ def test_the_learning_rate_falls_with_the_noise(init):
     weak, strong = (init(f"privacy.epsilon={epsilon}")[0] for epsilon in (8, 1))
     assert weak.training.learning_rate > 5 * strong.training.learning_rate
     for experiment in (weak, strong):  # zCDP is a looser bound than that of the accountant
-        exact = with_noise(experiment, 160).noise_multiplier / 160 / 3**0.5
+        exact = with_noise(experiment, 0, 160).noise_multiplier / 160 / 3**0.5
         assert exact < _gradient_noise(experiment, 480, 100) < 1.3 * exact
 
 

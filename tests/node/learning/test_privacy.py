@@ -1,7 +1,6 @@
 """DP-SGD: accounting, sampling, clipping and noise, and what is refused."""
 
 import copy
-import re
 import sys
 from math import exp, sqrt
 from time import perf_counter
@@ -264,7 +263,6 @@ def test_a_run_spends_its_epsilon_as_planned():
     experiment = experiment_of(training={"batch_size": 4}, privacy={"epsilon": 2})
     described = describe(experiment)
     assert 1.98 < described.epsilon <= 2
-    assert described.spending_noise is None
     for device, reports in rehearse(experiment).reports.items():
         assert sum(one.local_steps for one in reports) == described.private_steps[device] == 2 * len(reports)
     assert prevents_extension(experiment) == "privacy.epsilon = 2"
@@ -290,19 +288,58 @@ def resting(rest, *settings):
 def test_the_plan_counts_the_rounds_of_training(rest):
     plan, described, steps = resting(rest, "privacy.epsilon=2")
     assert described.private_steps == tuple(map(sum, steps))
-    assert 0 < plan.epsilon < 1.9
+    assert 1.98 < plan.epsilon <= 2
     assert not any("ends the training" in line for line in plan.warnings)
 
 
-@pytest.mark.parametrize("rest", ["sampled", "asleep"])
-def test_the_named_noise_spends_the_budget(rest):
-    plan, _, steps = resting(rest, "privacy.epsilon=8", "rounds=16")
-    [advice] = [line.partition("with this seed")[2] for line in plan.warnings if "will spend less" in line]
-    settings = ["=".join(found) for found in re.findall(r"(\S+) = ([\d.]+)", advice)]
-    advised, _, same_steps = resting(rest, "rounds=16", *settings)
-    assert plan.epsilon < 6.4 < 7.6 < advised.epsilon <= 8
-    assert same_steps == steps
-    assert not any("privacy.max_epsilon" in line for line in advised.warnings)
+def private_devices(*settings):
+    """Return an experiment of four devices with an epsilon of 2, and the private steps of each."""
+    experiment = with_settings(
+        "devices=4", "rounds=8", "training.batch_size=4", "privacy.epsilon=2", *settings
+    )
+    return experiment, [private_steps(experiment, network(), N, device) for device in range(4)]
+
+
+def is_least_noise(private, num_steps):
+    """Say whether Opacus finds an epsilon of at most 2 for these steps, and more with 1 % less noise."""
+    noise, rate = private.privacy.noise_multiplier, private.rate
+    return (
+        epsilon_of_opacus((noise, rate, num_steps)) <= 2 < epsilon_of_opacus((0.99 * noise, rate, num_steps))
+    )
+
+
+@pytest.mark.parametrize("rest", RESTS)
+def test_a_device_spends_epsilon_in_its_own_rounds(rest):
+    experiment, devices = private_devices(*RESTS[rest])
+    reports = rehearse(experiment).reports
+    taken = [sum(one.local_steps for one in reports[device]) for device in range(4)]
+    assert 0 < max(taken) < 8 * experiment.training.local_steps
+    for private, num_steps in zip(devices, taken, strict=True):
+        if num_steps:
+            assert is_least_noise(private, num_steps)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [(*RESTS["sampled"], "privacy.noise_for=all_rounds"), ("method=fedbuff",)],
+    ids=["asked for", "not fixed by the seed"],
+)
+def test_the_noise_can_be_that_for_all_rounds(settings):
+    experiment, devices = private_devices(*settings)
+    num_steps = 8 * experiment.training.local_steps
+    for private in devices:
+        assert is_least_noise(private, num_steps)
+
+
+def test_rounds_beyond_its_own_never_exceed_epsilon(tmp_path):
+    """A sampled client is asked to train in every round, and then again in a longer run."""
+    for rounds in (8, 16):
+        _, [private, *_] = private_devices(*RESTS["sampled"], f"rounds={rounds}")
+        ledger = PrivacyLedger(private.privacy, private, SharedRunFolder(tmp_path), 0)
+        assert [ledger.spend(round_, 2) for round_ in range(rounds)][-1] == 0
+    spent = read_privacy_spent(tmp_path / privacy_file(0))
+    history = [(one.noise_multiplier, one.sampling_rate, one.steps) for one in spent.phases]
+    assert 1.96 < epsilon_of_opacus(*history) <= 2
 
 
 def test_the_plan_knows_when_the_budget_of_a_sampled_client_ends():
@@ -345,7 +382,7 @@ def test_repeated_steps_never_exceed_epsilon(tmp_path):
 )
 def test_what_an_epsilon_cannot_cover_is_refused(settings, named):
     with pytest.raises(BadInput, match=f"(?s)(?=.*privacy.epsilon = ).*{named}"):
-        with_noise(parse({"privacy": {"epsilon": 3}} | settings, source=""), 5)
+        with_noise(parse({"privacy": {"epsilon": 3}} | settings, source=""), 0, 5)
 
 
 def test_client_without_budget_sends_no_update():
