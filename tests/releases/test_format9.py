@@ -87,10 +87,11 @@ def test_sampled_clients_resume_with_their_noise_and_their_spent_epsilon(shell, 
 
 
 @pytest.mark.processes
-def test_private_file_keeps_its_noise_in_a_new_run(shell, study):
+def test_private_file_gets_its_former_noise_from_one_setting(shell, study):
     """The noise is that for all rounds, although a client trains in few of them."""
     folder = study / "privacy"
-    code, _, stderr = shell("run", folder / "experiment.toml", "--out", folder / "new", "--no-figure")
+    options = "--set=privacy.noise_for=all_rounds", "--out", folder / "new", "--no-figure"
+    code, _, stderr = shell("run", folder / "experiment.toml", *options)
     assert code == 0, stderr
     assert_same_models(folder / "new", folder / "run")
 

@@ -4,7 +4,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import BaseModel, ConfigDict, Field, NonNegativeInt, ValidationError
 
-PROTOCOL_VERSION = 31
+PROTOCOL_VERSION = 30
 
 
 Flops: TypeAlias = Annotated[float, Field(ge=0, allow_inf_nan=False)]

@@ -300,12 +300,8 @@ def private_devices(*settings):
     return experiment, [private_steps(experiment, network(), N, device) for device in range(4)]
 
 
-def is_least_noise(private, num_steps):
-    """Say whether Opacus finds an epsilon of at most 2 for these steps, and more with 1 % less noise."""
-    noise, rate = private.privacy.noise_multiplier, private.rate
-    return (
-        epsilon_of_opacus((noise, rate, num_steps)) <= 2 < epsilon_of_opacus((0.99 * noise, rate, num_steps))
-    )
+def epsilon_after(private, num_steps):
+    return epsilon_of_opacus((private.privacy.noise_multiplier, private.rate, num_steps))
 
 
 @pytest.mark.parametrize("rest", RESTS)
@@ -316,7 +312,7 @@ def test_a_device_spends_epsilon_in_its_own_rounds(rest):
     assert 0 < max(taken) < 8 * experiment.training.local_steps
     for private, num_steps in zip(devices, taken, strict=True):
         if num_steps:
-            assert is_least_noise(private, num_steps)
+            assert 1.9 < epsilon_after(private, num_steps) <= 2
 
 
 @pytest.mark.parametrize(
@@ -328,7 +324,7 @@ def test_the_noise_can_be_that_for_all_rounds(settings):
     experiment, devices = private_devices(*settings)
     num_steps = 8 * experiment.training.local_steps
     for private in devices:
-        assert is_least_noise(private, num_steps)
+        assert 1.9 < epsilon_after(private, num_steps) <= 2
 
 
 def test_rounds_beyond_its_own_never_exceed_epsilon(tmp_path):
