@@ -18,9 +18,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from node.host import array_cache
-from node.host.cache import folder_named_by
 from protocol.experiment.files.toml_file import load
 from protocol.host.notes import name_program, note, take_warnings
+from protocol.host.storage.cache import folder_named_by
 from protocol.wire.node_calls import Description
 from tests.support import ROOT
 from tests.support.build_once import build_once

@@ -12,7 +12,7 @@ from typing import TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from node.host.cache import cache_folder
+from protocol.host.storage.cache import cache_folder
 from protocol.host.storage.files import atomic_file, holding_lock
 
 Array: TypeAlias = npt.NDArray[np.generic]

@@ -19,12 +19,12 @@ import numpy as np
 import torch
 from pydantic import ValidationError
 
-from node.host.cache import cache_folder
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Modulation
 from protocol.host.extras import needs
 from protocol.host.notes import say
+from protocol.host.storage.cache import cache_folder
 from protocol.host.storage.files import atomic_file
 from protocol.host.system import num_cores
 from protocol.radio.modulation import BITS_PER_SYMBOL, permitted

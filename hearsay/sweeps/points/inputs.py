@@ -15,13 +15,13 @@ from typing import TypeAlias
 
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.folder.run_folder import SUMMARY, write_whole
-from node.host.cache import cache_folder
 from protocol.components.loader import file_of, unimported_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import by_section, custom_components, options_of
 from protocol.experiment.files.stages import last_stage
 from protocol.experiment.files.toml_file import files_read
 from protocol.host.notes import note
+from protocol.host.storage.cache import cache_folder
 from protocol.host.storage.opened_files import (
     WRITTEN,
     FileWatch,

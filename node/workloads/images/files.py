@@ -10,12 +10,12 @@ from hashlib import file_digest, md5
 from io import BufferedIOBase
 from pathlib import Path
 
-from node.host.cache import cache_folder, folder_named_by
 from node.workloads.images import hugging_face
 from node.workloads.images.catalogue import ImageSet, Part
 from node.workloads.images.cifar import pickle_to_records, write_records
 from node.workloads.images.idx import write_idx
 from protocol.errors import BadInput
+from protocol.host.storage.cache import cache_folder, folder_named_by
 
 _UNPACKERS: dict[str, Callable[[Path], BufferedIOBase]] = {".gz": gzip.open, ".xz": lzma.open}
 _UNREADABLE = (OSError, ValueError, EOFError, zlib.error, lzma.LZMAError, tarfile.TarError)

@@ -8,12 +8,12 @@ from pathlib import Path
 from safetensors import SafetensorError, safe_open
 from safetensors.numpy import save_file
 
-from node.host.cache import cache_folder
 from node.workloads.images.arrays import Images, assemble
 from node.workloads.images.catalogue import ImageSet
 from node.workloads.images.files import data_folder, find, missing, read
 from protocol.errors import BadInput
 from protocol.host.notes import warn
+from protocol.host.storage.cache import cache_folder
 from protocol.host.storage.files import atomic_file
 
 FORMAT = 1

@@ -9,13 +9,13 @@ from time import monotonic
 from typing import Any
 from urllib.parse import quote
 
-from node.host.cache import cache_folder
 from protocol.errors import BadInput, HearsayError
 from protocol.experiment.sections.learning import EncoderModel, Model
 from protocol.host.cgroup import free_memory_bytes
 from protocol.host.extras import require_extra
 from protocol.host.notes import say
 from protocol.host.progress import report_progress
+from protocol.host.storage.cache import cache_folder
 
 CONFIG = "config.json"
 WEIGHTS = "model.safetensors"

@@ -24,7 +24,7 @@ Opening: TypeAlias = tuple[str, int]
 """The absolute path of a file, and its modification time in nanoseconds when it was read, or WRITTEN."""
 _INSTALLED = (
     *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")),
-    *(PACKAGES / name for name in ("hearsay", "node", "coordinator", "protocol")),
+    *(str(PACKAGES / name) for name in ("hearsay", "node", "coordinator", "protocol")),
 )
 
 

@@ -17,7 +17,6 @@ from safetensors.numpy import load_file
 
 import node.workloads.images.files
 import node.workloads.images.store
-from node.host.cache import cache_folder
 from node.workloads.images.arrays import assemble
 from node.workloads.images.catalogue import CIFAR10, FASHION_MNIST
 from node.workloads.images.cifar import RECORD_BYTES, parse_records
@@ -26,6 +25,7 @@ from node.workloads.images.idx import parse_idx
 from node.workloads.images.store import cached_parts, open_images, unpack
 from protocol.errors import BadInput
 from protocol.host.extras import needs
+from protocol.host.storage.cache import cache_folder
 from tests.support.image_files import (
     PACKED,
     archive,
