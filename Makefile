@@ -120,8 +120,10 @@ reproduce: $(VENV)/node.installed
 
 methods: $(VENV)/node.installed
 	$(BIN)/hearsay sweep experiments/two-bits.toml method=$$($(BIN)/python -c '$(PRINT_METHODS)') \
+	    --set radio.grid=continuous --set device.tx_circuit_power_w=0 \
 	    --set seed=101 --set training.learning_rate=0.05 --target 0.9 --out runs/methods
 	$(BIN)/hearsay sweep experiments/two-bits.toml method=dpsgd,exact_diffusion,fedavg,diloco,two_bits \
+	    --set radio.grid=continuous --set device.tx_circuit_power_w=0 \
 	    --set seed=101 --set training.learning_rate=0.05 --target 0.9 --out runs/five-methods
 	$(BIN)/hearsay plot runs/five-methods --x joules --log-x --width page --out docs/figures/methods.png
 

@@ -26,6 +26,8 @@ DATA = {"digits": ("two-bits.toml", 0.01), "fashion_mnist": ("two-bits-fashion.t
 SEEDS = (101, 102, 103)
 TUNING_SEED = 100
 CORRECTION: Settings = {"aggregation.correction": "exact_diffusion"}
+COSTS: Settings = {"radio.grid": "continuous", "device.tx_circuit_power_w": 0}
+"""The assumptions of the published ratios of energy."""
 CODECS = ("rotated", "int8")
 TARGETS = (0.9, 0.95)
 """The accuracies at which costs are compared."""
@@ -141,6 +143,7 @@ def _train(runs: Runs, codec: str, local_steps: int) -> hearsay.Run:
     """Return a run whose total steps and evaluations do not depend on its codec or its local steps."""
     settings = {
         **CORRECTION,
+        **COSTS,
         "codec.kind": codec,
         "rounds": TOTAL_STEPS // local_steps,
         "training.local_steps": local_steps,

@@ -7,7 +7,7 @@ from protocol.stored.formats.settings import was_default
 
 
 def shows_simulated_costs(experiment: Experiment, *, at_sites: bool) -> bool:
-    """Return whether printed output has simulated costs, and warnings about them.
+    """Return whether printed output has simulated costs.
 
     Real sites have their own hardware, so there the costs count only if some setting asks for them.
     """

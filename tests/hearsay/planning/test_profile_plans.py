@@ -114,8 +114,8 @@ def compared(file, name, *overrides):
     ("overrides", "least", "most"),
     [
         # Each of three others sends in a slot with probability 2 / (1 + window), less once it has finished.
-        (["radio.access=csma"], 0.8 * (1 - (15 / 17) ** 3), 1 - (15 / 17) ** 3 + 0.02),
-        (["radio.access=csma", "graph.kind=ring"], 0.85, 1),  # hidden devices
+        (["radio.access=csma", "radio.sensing=graph"], 0.8 * (1 - (15 / 17) ** 3), 1 - (15 / 17) ** 3 + 0.02),
+        (["radio.access=csma", "radio.sensing=graph", "graph.kind=ring"], 0.85, 1),  # hidden devices
     ],
 )
 def test_loss_of_a_profile_includes_collisions(file, overrides, least, most):

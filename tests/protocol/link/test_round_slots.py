@@ -107,7 +107,7 @@ def test_plan_matches_ledger(radio):
 
 
 def test_chosen_partners_contend_with_all():
-    radio = {"access": "aloha", "contention": {"send_probability": 0.2}}
+    radio = {"access": "aloha", "sensing": "graph", "contention": {"send_probability": 0.2}}
     [(links, slots), *_] = slots_of_rounds(
         experiment_of(devices=6, graph={"kind": "random_pairs"}, radio=radio)
     )
