@@ -24,7 +24,8 @@ def as_begun(file: TomlSource, out: Path | None, known: Release | None = None) -
 
     known: the result of `begun_by`, for callers with many files.
     """
-    if out is None or (release := known or begun_by(out)) == RELEASE:
+    is_decided = isinstance(file, TomlText) and file.release is not None
+    if out is None or is_decided or (release := known or begun_by(out)) == RELEASE:
         return file
     read_experiment(file)  # explains a path that names no experiment
     note(f"note: {out}: keeps the defaults of Hearsay {release}, which began it; a new folder gets today's")

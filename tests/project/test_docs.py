@@ -110,7 +110,7 @@ def test_named_keys_exist(page):
     settings = re.findall(r"(?<=--set )\S+(?==)", PAGES[page])
     known = names(Experiment) | names(Plan) | {"radio.profile"}
     if page.name in ("upgrading.md", "CHANGELOG.md"):
-        known |= RENAMED_KEYS.keys() | REMOVED_KEYS.keys()
+        known |= {*REMOVED_KEYS, *(key for keys in RENAMED_KEYS.values() for key in keys)}
     for span in (*spans, *settings):
         if named := re.fullmatch(rf"((?:{sections})\.[a-z][a-z_.]*)(?: ?=.*)?", span):
             is_file = named[1].endswith((".md", ".json", ".safetensors", ".onnx"))

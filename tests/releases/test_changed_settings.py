@@ -4,20 +4,30 @@ import json
 import re
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import hearsay
+from hearsay.settings import source
 from hearsay.sweeps.analysis.frames import settings_of_runs
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
+from node.site.gate import Gate
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import options_of
 from protocol.experiment.files.inactive import defaults
 from protocol.experiment.files.toml_file import by_content, dump, load
-from protocol.stored.begun import begun_by
-from protocol.stored.formats.settings import FORMER_DEFAULTS, RELEASE, Release, former_defaults, parse_release
+from protocol.stored.begun import as_begun, begun_by
+from protocol.stored.formats.settings import (
+    FORMER_DEFAULTS,
+    RELEASE,
+    RENAMED_KEYS,
+    Release,
+    former_defaults,
+    parse_release,
+)
 from protocol.stored.reading import stored_experiment
 from protocol.stored.version import FORMAT
 from tests.releases.surface import settings
@@ -68,10 +78,11 @@ def test_each_changed_default_has_its_former_value_recorded():
     assert all(changed.keys() <= defaults().keys() for changed in FORMER_DEFAULTS.values())
 
 
-def test_missing_key_has_the_default_of_the_release_that_wrote_the_file(study, changed):
+def test_missing_key_has_the_default_of_the_release_that_wrote_the_file(study, changed, notes):
     folder = study / "clients/run"
     edit(folder / "experiment.toml", "\nrounds = 4\n", "\n")
     assert stored_experiment(folder).rounds == load(folder / "experiment.toml").rounds == 4
+    assert "Hearsay 0.10 wrote it, so its defaults apply to rounds" in notes()[0]
     edit(folder / "experiment.toml", "# hearsay 0.10.0", f"# hearsay {RELEASE}.0")
     assert stored_experiment(folder).rounds == Experiment().rounds
 
@@ -105,11 +116,11 @@ def test_new_refusal_locks_no_stored_run(study, monkeypatch):
 def test_run_whose_settings_conflict_today_resumes(shell, study):
     folder = study / "clients/interrupted"
     with (folder / "experiment.toml").open("a") as file:
-        file.write('[[fault]]\nkind = "slow"\ndevices = [1]\nround = 99\nwall_s = 1.0\n')
+        file.write('[[fault]]\nkind = "slow"\ndevices = [9]\nround = 1\nwall_s = 1.0\n')
     edit(folder / "experiment.toml", "fault = []\n")
     with pytest.raises(BadInput, match="fault"):
         load(folder / "experiment.toml")
-    code, _, stderr = shell("resume", folder, "--no-figure")
+    code, _, stderr = shell("resume", folder, "--rounds", "5", "--no-figure")
     assert code == 0, stderr
     assert [event["release"] for event in events(folder, "resumed")] == [str(RELEASE)]
 
@@ -158,6 +169,35 @@ def test_command_with_resume_continues_the_run(shell, study):
     code, _, stderr = shell("run", file, "--resume", "--out", out, "--no-figure")
     assert code == 2
     assert "budget.joules differs" in stderr
+
+
+def test_experiment_object_keeps_its_values_in_an_older_folder(study, changed):
+    given = hearsay.load_experiment({"seed": 2})
+    assert load(as_begun(source({"seed": 2}), study / "sweep/interrupted")).rounds == 4
+    assert load(as_begun(source(given), study / "sweep/interrupted")) == given
+
+
+def test_key_that_is_renamed_later_is_converted(study, monkeypatch):
+    before = stored_experiment(study / "table/run")
+    monkeypatch.setitem(RENAMED_KEYS, LAST, {"rounds_": "rounds", "radio.phy.kind_": "radio.phy.kind"})
+    edit(study / "table/run/experiment.toml", "\nrounds = ", "\nrounds_ = ")
+    edit(study / "table/run/experiment.toml", "[radio.phy]\nkind = ", "[radio.phy]\nkind_ = ")
+    assert stored_experiment(study / "table/run") == before
+
+
+@pytest.mark.parametrize(
+    ("table", "reason"),
+    [
+        ({"privacy": {"epsilon": 1}, "validation": {"fraction": 0.1}}, "validation.fraction"),
+        ({"privacy": {"noise_multiplier": 1e-9}}, "privacy.noise_multiplier"),
+        ({"aggregation": {"secure": True}, "devices": 2}, "aggregation.secure"),
+        ({"device": {"cpu_hz": [1e9]}}, "device.cpu_hz"),
+    ],
+)
+def test_site_checks_what_protects_it(table, reason, tmp_path):
+    welcome = SimpleNamespace(run_id="run", device=0)
+    with pytest.raises(BadInput, match=reason):
+        Gate().admit(welcome, Experiment.restore(table), tmp_path, has_coordinator=True)
 
 
 def test_equal_runs_of_two_releases_have_equal_settings(study, changed, tmp_path):

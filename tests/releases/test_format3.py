@@ -91,7 +91,8 @@ def test_sweep_opens_and_keeps_its_runs_when_it_is_repeated(shell, study):
     assert contents(folder / "points") == before
 
 
-def test_sweep_keeps_a_server_that_ignored_the_rule_of_its_file(study, notes, monkeypatch):
+@pytest.mark.processes
+def test_sweep_sets_aside_a_server_that_ignored_the_rule_of_its_file(study, notes, monkeypatch):
     monkeypatch.setattr("hearsay.sweeps.recorder._draw", lambda *_: "")  # a figure costs as much as a run
     monkeypatch.setattr("hearsay.sweeps.points.runner._has_same_data", lambda *_: True)  # it starts a process
     folder, file = study / "sweep", study / "server/run/experiment.toml"
@@ -102,5 +103,6 @@ def test_sweep_keeps_a_server_that_ignored_the_rule_of_its_file(study, notes, mo
     file.write_text(file.read_text().replace('rule = "weighted_mean"', 'rule = "median"'))
     before = contents(folder / point)
     [run] = hearsay.sweep(file, {"aggregation.kind": ["server"]}, out=folder, progress=False).runs
-    assert contents(run.folder) == before
-    assert any("servers keep aggregation.rule = weighted_mean" in line for line in notes())
+    assert run.experiment.aggregation.rule == "median"
+    assert list(contents(folder / ".replaced/1" / run.folder.name).values()) == list(before.values())
+    assert any("aggregation.rule has changed" in line for line in notes())

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from safetensors.numpy import load_file
 
-from protocol.stored.formats.settings import RENAMED_KEYS
+from protocol.stored.formats.settings import FIRST_RELEASE, RENAMED_KEYS
 
 COMMON = {
     "devices": 5,
@@ -286,7 +286,7 @@ def results(out: Path, code: int) -> dict[str, object]:
 
 def with_old_keys(settings: dict[str, object]) -> dict[str, object]:
     """Return settings as checkouts from before the renaming want them."""
-    old = {new: old for old, new in RENAMED_KEYS.items()}
+    old = {new: old for old, new in RENAMED_KEYS[FIRST_RELEASE].items()}
     return {old.get(key, key): "isolated" if value == "none" else value for key, value in settings.items()}
 
 

@@ -11,7 +11,7 @@ from protocol.experiment.checks.changing import check_changing_graph
 from protocol.experiment.checks.compression import check_mixing_step
 from protocol.experiment.checks.secure import check_secure
 from protocol.experiment.checks.trace import check_trace
-from protocol.experiment.checks.traits import find_unmet_needs
+from protocol.experiment.checks.traits import PARTS, find_unmet_needs
 from protocol.experiment.unchecked import UncheckedExperiment
 
 MAX_CROSSINGS = 1000
@@ -64,6 +64,16 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     yield from _check_faults(experiment)
     yield from check_attacks(experiment)
     yield from _check_fleet_changes(experiment)
+
+
+def find_hazards(experiment: UncheckedExperiment) -> Iterator[str]:
+    """Yield the conflicts that a site checks itself, since they would void its privacy or secure sums."""
+    protective = [part for part in PARTS if part.key.startswith(("privacy.", "aggregation.secure"))]
+    needed = {trait for part in protective if part.is_in(experiment) for trait in part.needs}
+    yield from (one.message for one in find_unmet_needs(experiment) if one.unmet in needed)
+    yield from experiment.privacy._conflicts()
+    yield from check_secure(experiment)
+    yield from _check_list_lengths(experiment)
 
 
 def _check_graph(experiment: UncheckedExperiment) -> Iterator[str]:

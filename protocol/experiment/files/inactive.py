@@ -15,7 +15,7 @@ from protocol.experiment.base.section import Section
 from protocol.experiment.base.trait import Reason
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
 from protocol.experiment.experiment import Experiment
-from protocol.stored.formats.settings import RELEASE, Release, former_defaults
+from protocol.stored.formats.settings import RELEASE, Release, former_defaults, was_default
 
 Settings: TypeAlias = Mapping[str, object]
 """Values by dotted key, as in `radio.snr_db`."""
@@ -186,6 +186,11 @@ def flat(section: BaseModel, prefix: str = "", declared: type[BaseModel] | None 
 def defaults(release: Release = RELEASE) -> Settings:
     """Return the default of every dotted key, today or in an earlier release."""
     return MappingProxyType(flat(Experiment()) | former_defaults(release))
+
+
+def is_default(key: str, value: object) -> bool:
+    """Return whether a value is or was the default of a setting, which the file of a run spells out."""
+    return value == defaults()[key] or was_default(key, value)
 
 
 def is_spelled_out(written: Settings) -> bool:

@@ -8,7 +8,7 @@ from protocol.experiment.base.codec_specs import codec_spec
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, Value
-from protocol.experiment.files.inactive import defaults, flat, implied_by, value_of
+from protocol.experiment.files.inactive import defaults, flat, implied_by, is_default, value_of
 from protocol.experiment.files.resolve import settings_in
 
 KEY = "method"
@@ -142,7 +142,7 @@ def apply_method_(table: Table, chosen: str | None, source: str, overridden: Seq
             continue
         before = section.setdefault(inner, value)
         # The file of a run folder spells out all defaults, which tune nothing.
-        if chosen is not None and (key not in adjustable or before in (value, usual[key])):
+        if chosen is not None and (key not in adjustable or before == value or is_default(key, before)):
             section[inner] = value
             keys.append(key)
         if key in method.defining or section[inner] != usual[key] or before != value:

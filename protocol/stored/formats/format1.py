@@ -9,7 +9,7 @@ from pathlib import Path
 
 from protocol.experiment.experiment import Experiment
 from protocol.radio.hardware import fleet
-from protocol.stored.formats.settings import FIRST_RELEASE, RENAMED_KEYS, Object, convert_settings, renamed
+from protocol.stored.formats.settings import FIRST_RELEASE, Object, convert_settings, current_key, renamed
 
 _EVENT_NAMES = {
     "started": {"scheme": "radio"},
@@ -94,7 +94,7 @@ def _with_current_settings(record: Object) -> Object:
     for section, name in (("graph", "file"), ("radio", "snr_file")):
         if isinstance(table := base.get(section), dict) and name in table:
             table[name] = Path(str(table[name])).name
-    converted = record | {"base": base, "keys": [RENAMED_KEYS.get(key, key) for key in record["keys"]]}
+    converted = record | {"base": base, "keys": list(map(current_key, record["keys"]))}
     for results in ("points", "cells"):
         converted[results] = [
             one | {"settings": dict(starmap(renamed, one["settings"].items()))} for one in record[results]

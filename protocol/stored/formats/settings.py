@@ -28,22 +28,24 @@ FIRST_RELEASE = Release(0, 1)
 _LAST_WITHOUT_STAMP = Release(0, 10)
 """Up to this release, the settings in site folders did not name the release that wrote them."""
 
-RENAMED_KEYS: Mapping[str, str] = {
-    "aggregation.scheme": "aggregation.kind",
-    "aggregation.sweeps": "aggregation.gossip_steps",
-    "data.dataset": "data.kind",
-    "radio.scheme": "radio.kind",
-    "runtime.pace": "runtime.time_scale",
-    "runtime.pace_slack_wall_s": "runtime.deadline_slack_wall_s",
-    "training.local_rounds": "training.local_steps",
-    "training.pilot_rounds": "training.calibration_rounds",
+RENAMED_KEYS: Mapping[Release, Mapping[str, str]] = {
+    FIRST_RELEASE: {
+        "aggregation.scheme": "aggregation.kind",
+        "aggregation.sweeps": "aggregation.gossip_steps",
+        "data.dataset": "data.kind",
+        "radio.scheme": "radio.kind",
+        "runtime.pace": "runtime.time_scale",
+        "runtime.pace_slack_wall_s": "runtime.deadline_slack_wall_s",
+        "training.local_rounds": "training.local_steps",
+        "training.pilot_rounds": "training.calibration_rounds",
+    },
 }
-"""The keys of the first release, each with today's key in the same section."""
+"""The keys that were renamed after each release, each with its new key in the same section."""
 RENAMED_VALUES: Mapping[tuple[str, str], str] = {
     ("aggregation.kind", "isolated"): "none",
     ("device.frequency", "just_in_time"): "deadline",
 }
-"""Today's key with a value of the first release, and today's name for that value."""
+"""Today's key with a former value, and today's name for that value."""
 REMOVED_KEYS: Mapping[str, object] = {"log.former_fields": False}
 """Settings that no longer exist, each with its last default."""
 FORMER_DEFAULTS: Mapping[Release, Mapping[str, object]] = {
@@ -83,9 +85,17 @@ def was_default(key: str, value: object) -> bool:
     return any(key in changed and changed[key] == value for changed in FORMER_DEFAULTS.values())
 
 
-def renamed(key: str, value: object) -> tuple[str, object]:
-    """Return a setting of the first release with today's key and value."""
-    key = RENAMED_KEYS.get(key, key)
+def current_key(key: str, release: Release = FIRST_RELEASE) -> str:
+    """Return today's name for a key of a release."""
+    for last in sorted(RENAMED_KEYS):
+        if release <= last:
+            key = RENAMED_KEYS[last].get(key, key)
+    return key
+
+
+def renamed(key: str, value: object, release: Release = FIRST_RELEASE) -> tuple[str, object]:
+    """Return a setting of a release with today's key and value."""
+    key = current_key(key, release)
     return key, RENAMED_VALUES.get((key, str(value)), value)
 
 
@@ -109,21 +119,24 @@ def release_of(table: Object, stamp: Release | None) -> Release:
     return max(stamp or _LAST_WITHOUT_STAMP, Release(0, 2))  # 0.2 and 0.3 call themselves 0.1.0
 
 
-def convert_settings(table: Object, release: Release | None) -> Object:
+def convert_settings(table: Object, release: Release | None, prefix: str = "") -> Object:
     """Return nested tables with today's names, and without the settings that no longer exist.
 
     Args:
         table: The settings.
         release: The release that stored them, or None for a user's file. That loses a removed setting only at
             its default, as copied from a run folder; the loader refuses any other value.
+        prefix: The beginning of the dotted keys of this table, such as `radio.`.
     """
-    converted = {title: dict(inner) if isinstance(inner, dict) else inner for title, inner in table.items()}
-    for title, section in converted.items():
-        for name in list(section) if isinstance(section, dict) else ():
-            key = f"{title}.{name}"
-            if key in REMOVED_KEYS and (release or section[name] == REMOVED_KEYS[key]):
-                del section[name]
-            elif release == FIRST_RELEASE:
-                key, value = renamed(key, section.pop(name))
-                section[key.partition(".")[2]] = value
+    converted = {}
+    for name, value in table.items():
+        key = prefix + name
+        if key in REMOVED_KEYS and (release or value == REMOVED_KEYS[key]):
+            continue
+        if release:
+            key, value = renamed(key, value, release)
+        is_table = isinstance(value, dict)
+        converted[key.removeprefix(prefix)] = (
+            convert_settings(value, release, f"{key}.") if is_table else value
+        )
     return converted

@@ -13,7 +13,14 @@ from protocol.components.loader import read_keywords
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, Value, named_parts
-from protocol.experiment.files.inactive import flat, implied_by, inactive, is_spelled_out, nested, value_of
+from protocol.experiment.files.inactive import (
+    implied_by,
+    inactive,
+    is_default,
+    is_spelled_out,
+    nested,
+    value_of,
+)
 from protocol.experiment.files.profiles.catalogue import DEFINING, KEY, Profile, built_in, find_profile
 from protocol.experiment.files.resolve import InvalidSettings, Origins, names_key, settings_in
 
@@ -163,7 +170,6 @@ def _of_former_radio(written: dict[str, object], profile: Profile) -> list[str]:
 
     The file of a run folder spells out all defaults, and all values of its profile; they tune nothing.
     """
-    usual = flat(Experiment())
     had_profile = written.get("radio.phy.kind", "textbook") != "textbook"
     of_profiles = {key for one in (profile, *built_in().values()) for key in one.settings}
     defining: Sequence[str] = DEFINING
@@ -174,5 +180,5 @@ def _of_former_radio(written: dict[str, object], profile: Profile) -> list[str]:
         key
         for key, value in written.items()
         if names_key(defining, key)
-        or (is_spelled_out(written) and key in of_profiles and (had_profile or value == usual[key]))
+        or (is_spelled_out(written) and key in of_profiles and (had_profile or is_default(key, value)))
     ]
