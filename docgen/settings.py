@@ -13,6 +13,7 @@ from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.fields import all_fields
+from protocol.experiment.files.recipe_rules import RULES, Computed, Rule
 from protocol.experiment.files.toml_file import schema
 
 Schema: TypeAlias = dict[str, Any]
@@ -26,8 +27,8 @@ section. The setting `graph.kind` is written as `kind` in the section `[graph]`,
 
 ## The usual settings
 
-Most experiments need only these. A default holds where the file has no value, and `hearsay init` writes its
-own choice for some."""
+Most experiments need only these. A default holds where the file has no value, unless
+[another setting decides it](#defaults-that-depend-on-other-settings)."""
 USUAL = {
     "devices": "Number of devices",
     "rounds": "Number of rounds",
@@ -56,6 +57,12 @@ USUAL = {
     "budget.joules": "Energy budget of each device",
 }
 """The settings that `hearsay init`, the examples and the guides use most, each with its purpose."""
+DEPENDENT = """\
+## Defaults that depend on other settings
+
+These rules apply in order, to the settings that you have neither written nor implied. A written value always
+wins, even if it equals a default. A run and `hearsay plan` name the choices in a note. They join the
+[recipe](experiment.md#recipes), so a choice that conflicts with your settings is dropped or replaced."""
 NOTATION = f"""\
 ## Notation
 
@@ -87,6 +94,8 @@ def blocks() -> Iterator[str]:
     found = json.loads(schema())
     yield INTRODUCTION
     yield table(["setting", "default", "purpose"], map(_usual, USUAL))
+    yield DEPENDENT
+    yield table(["if", "the defaults are"], map(_rule, RULES))
     yield NOTATION
     yield "## Top level"
     yield "These settings precede the first section of the file."
@@ -97,6 +106,14 @@ def _usual(key: str) -> list[str]:
     default = all_fields()[key].default if key in all_fields() else None
     link = f"[`{key}`](#{key.rpartition('.')[0] or 'top-level'})"
     return [link, "none" if default in (None, "") else f"`{_literal(default)}`", USUAL[key]]
+
+
+def _rule(rule: Rule) -> list[str]:
+    values = (
+        f"`{key}`: {value.text}" if isinstance(value, Computed) else f"`{key}={_literal(value)}`"
+        for key, value in rule.settings.items()
+    )
+    return [rule.when, ", ".join(values)]
 
 
 def _section(prefix: str, model: type[Section], section: Schema, definitions: Schema) -> Iterator[str]:

@@ -168,7 +168,8 @@ def _by_group(
     if num_groups < num_devices:
         raise BadInput(
             f"data.partition = groups: {num_groups} groups are too few for "
-            f"{num_devices} {data.holder}s; lower {'data.clients' if data.clients else 'devices'}"
+            f"{num_devices} {data.holder}s; lower {'data.clients' if data.clients else 'devices'}, or mix "
+            "the groups with data.partition = iid"
         )
     order = np.arange(len(sizes)) if num_groups == num_devices else rng.permutation(len(sizes))
     owner, held = np.zeros(len(sizes), dtype=np.int64), np.zeros(num_devices, dtype=np.int64)

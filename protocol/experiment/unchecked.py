@@ -58,9 +58,9 @@ class UncheckedExperiment(Section):
     """Base folder for the relative paths of custom components. If empty, it is that of the experiment
     file."""
     recipe: tuple[str, ...] = ()
-    """The choices of `hearsay init`, as `KEY=VALUE`. The list sets nothing: a setting that still has its
-    listed value gives way to other settings that rule it out. Remove an entry to insist on that value; see
-    `hearsay docs experiment`."""
+    """The choices of `hearsay init` and the dependent defaults, as `KEY=VALUE`. The list sets nothing: a
+    setting that still has its listed value gives way to other settings that rule it out. Remove an entry to
+    insist on that value; see `hearsay docs experiment`."""
     data: Data = Data()
     model: Model = Model()
     task: TaskSection = TaskSection()
@@ -163,7 +163,7 @@ class UncheckedExperiment(Section):
 
     @property
     def recipe_keys(self) -> tuple[str, ...]:
-        """The settings whose values `hearsay init` chose."""
+        """The settings whose values `hearsay init` or a rule chose."""
         return tuple(entry.partition("=")[0] for entry in self.recipe)
 
     @property

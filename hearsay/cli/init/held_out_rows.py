@@ -10,14 +10,13 @@ from protocol.data.spelling import shown
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.recipe_rules import MIN_GROUPS
 from protocol.experiment.files.resolve import names_key
 from protocol.stored.evaluated_run import start_folder
 from protocol.stored.fixed_schema import fixed_schema
 from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import Description
 
-MIN_GROUPS = 5
-"""With fewer, one group for testing and one for validation would take half of the rows or more."""
 LONG_LOG_ROWS = 1000
 LOG_TEST_FRACTION = 0.1
 """The latest rows resemble future ones most, so a log that can afford it tests on fewer of them."""

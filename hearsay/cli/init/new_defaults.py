@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterable, Sequence
 
 from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.inactive import inactive
 from protocol.experiment.files.methods import BEST
 from protocol.experiment.files.recipe import entries
 from protocol.experiment.files.resolve import settings_in
@@ -25,7 +24,7 @@ def with_best_method(text: str) -> str:
 def with_new_defaults(text: str, stages: Collection[Experiment], keys: Sequence[str]) -> str:
     """Return the text of an example with the new defaults, which form its recipe together with `keys`."""
     before = dict(settings_in(parse_toml(text)))
-    text = with_mean_model(with_fitted_grid(text, stages), stages)
+    text = with_mean_model(text, stages)
     chosen = {key: value for key, value in settings_in(parse_toml(text)) if key in keys or key not in before}
     return with_recipe_list(text, entries(chosen))
 
@@ -45,13 +44,6 @@ def with_recipe_list(text: str, listed: Sequence[object]) -> str:
     assert first_section
     start = first_section.start()
     return f"{text[:start]}recipe = [  # {RECIPE_COMMENT}\n{lines}\n]\n{text[start:]}"
-
-
-def with_fitted_grid(text: str, stages: Iterable[Experiment]) -> str:
-    """Return the text of an experiment with `radio.grid`, if all its stages lack it and can use it."""
-    if any(one.radio.grid == "fitted" or inactive(one, "radio.grid") for one in stages):
-        return text
-    return _with_line(text, "radio", 'grid = "fitted"\n')
 
 
 def gains_by_mean_model(experiment: Experiment) -> bool:

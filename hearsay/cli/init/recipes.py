@@ -10,6 +10,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.recipe import KEY, entries, put_
 from protocol.experiment.files.recipe_parts import PARTS
+from protocol.experiment.files.recipe_rules import FINAL_ROUNDS, VALIDATION_FRACTION
 from protocol.experiment.files.resolve import names_key
 from protocol.wire.node_calls import Description
 
@@ -19,11 +20,9 @@ MIN_CLASS_SIZE = 3
 """A class with fewer training samples cannot be learned, and is often a misspelt label."""
 MAX_COMPLETE = 16
 """More devices average along a tree, since the traffic of a complete graph grows with their square."""
-VALIDATION_FRACTION = 0.15
 MIN_ROWS_TO_STOP = 50
 """The number of validation rows from which a recipe uses early stopping. The loss of fewer rows may stall by
 chance, and so small a data set trains quickly anyway."""
-FINAL_ROUNDS = 10
 BATCH_SIZE = 64
 
 
@@ -66,7 +65,7 @@ def _model(experiment: Experiment, given: Sequence[str]) -> Table:
     if model.kind != "mlp" or experiment.task.kind != "regression":
         return {}
     # Without any scaling, only a linear model learns grams and tonnes alike.
-    return {"model.scale_labels": True} if experiment.data.standardise else {"model.hidden": []}
+    return {} if experiment.data.standardise else {"model.hidden": []}
 
 
 def _training(experiment: Experiment, described: Description) -> Table:
@@ -109,8 +108,6 @@ def _validation(experiment: Experiment, described: Description) -> Table:
         validation["validation.patience_rounds"] = 0
     elif _learns_from_pixels(experiment):
         validation["validation.patience_rounds"] = 15
-    if experiment.task.kind in ("classification", "multilabel"):
-        validation["validation.cap_loss"] = True
     if experiment.has_site_data:
         validation["validation.verdict"] = True
     if _is_log(experiment):
@@ -141,7 +138,7 @@ def _network(experiment: Experiment, given: Sequence[str]) -> Table:
     is_described = any(key.partition(".")[0] in ("radio", "device", "codec", "budget") for key in given)
     if experiment.has_site_data and not is_described:
         return {"radio.kind": "ideal", "runtime.clock": "wall", "runtime.join_wall_s": 86_400}
-    return {"radio.grid": "fitted", "device.cycles_per_sample": "auto"}
+    return {}
 
 
 def class_sizes(described: Description) -> list[int]:

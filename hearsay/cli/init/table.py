@@ -29,6 +29,7 @@ from protocol.experiment.files.inactive import inactive
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.recipe import KEY, put_
 from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE
+from protocol.experiment.files.recipe_rules import VALIDATION_FRACTION
 from protocol.experiment.files.toml_text import parse_value
 from protocol.stored.evaluated_run import start_folder
 from protocol.stored.fixed_schema import fixed_schema
@@ -53,7 +54,7 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     table = _first_table(path, label)
     prepare_secure_sums_(table, overrides, has_sites=is_per_device(path))
     if _sets(overrides, "validation"):  # its other settings are refused without this one
-        table["validation"] = {"fraction": recipes.VALIDATION_FRACTION}
+        table["validation"] = {"fraction": VALIDATION_FRACTION}
     if _sets(overrides, "training.adamw_betas"):
         table["training"] = {"optimiser": "adamw", "learning_rate": 0.01}
     encoder = choose_encoder(table, overrides)
@@ -94,7 +95,7 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     ):
         notes.append(
             "note: a custom task with a custom model gets no validation and no verdict; if it trains on the "
-            f"batches of Hearsay, add --set validation.fraction={recipes.VALIDATION_FRACTION}"
+            f"batches of Hearsay, add --set validation.fraction={VALIDATION_FRACTION}"
         )
     if experiment.privacy.epsilon:
         notes += privacy_notes(experiment, describe(experiment))

@@ -33,6 +33,7 @@ from node.workloads.data.recipe_split import for_earlier_model, plain_splits, un
 from node.workloads.data.shared_source import SharedSamples, SharedSource
 from node.workloads.data.sharing import sharing_warnings
 from node.workloads.data.split import (
+    HasTestSet,
     Split,
     split,
     usable_split_seed,
@@ -401,7 +402,9 @@ def _open_as_possible(request: _Request, experiment: Experiment) -> tuple[Found,
     """Open the data; a split that the recipe chose gives way if it is all that they fail on."""
     try:
         return _open(request)
-    except BadInput:
+    except BadInput as error:
+        if isinstance(error, HasTestSet) and "data.test_by" in experiment.recipe_keys:
+            return _open(request._replace(data=request.data.model_copy(update={"test_by": "samples"})))
         for data in plain_splits(experiment):
             with suppress(BadInput):
                 found, rows, summary = _open(request._replace(data=data))

@@ -22,6 +22,10 @@ MIN_CLASS_ROWS = 10
 """A smaller class may lie wholly before or after the time at which a log is cut."""
 
 
+class HasTestSet(BadInput):
+    """The settings say how to draw a test set, but the data mark their own."""
+
+
 @dataclass(frozen=True, eq=False)
 class Split:
     """Rows in ascending order; those for testing belong to the test set apart, if there is one."""
@@ -54,9 +58,10 @@ def split(
     has_test = found.test is not None or found.is_test is not None
     if found.test is not None and found.is_test is not None:
         raise BadInput(f"data.test_file: {data.file} already has a test set; keep only one of the two")
-    if (data.test_by != "samples" and has_test) or (data.test_by == "groups" and found.groups is None):
-        lack = "have a test set already; leave it out" if has_test else "have no groups; name them"
-        raise BadInput(f"data.test_by = {data.test_by}: the data {lack}")
+    if data.test_by != "samples" and has_test:
+        raise HasTestSet(f"data.test_by = {data.test_by}: the data have a test set already; leave it out")
+    if data.test_by == "groups" and found.groups is None:
+        raise BadInput("data.test_by = groups: the data have no groups; name them")
     test_by, validate_by, warnings = _units(found, data, site, num_devices)
     if found.test is not None:
         train, test = np.arange(len(found.samples)), np.arange(len(found.test))

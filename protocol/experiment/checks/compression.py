@@ -27,16 +27,19 @@ def check_mixing_step(experiment: UncheckedExperiment) -> Iterator[str]:
         return
     codec = experiment.codec
     step = experiment.aggregation.step
-    limits = _step_limits(experiment)
-    good = round(limits.good_gossip_step, 6)
-    most = round(limits.max_gossip_step, 6)
+    most = round(_step_limits(experiment).max_gossip_step, 6)
     if step > most:
         settings = [f"codec.kind = {codec.kind}"]
         settings += [f"codec.{name} = {getattr(codec, name):g}" for name in codec.spec.settings]
         yield (
             f"aggregation.step = {step:g}: diverges above {most:g} with {' and '.join(settings)}, "
-            f"since error feedback lags behind; set it to {good:g}"
+            f"since error feedback lags behind; set it to {good_mixing_step(experiment):g}"
         )
+
+
+def good_mixing_step(experiment: UncheckedExperiment) -> float:
+    """Return the step size with which gossip over the codec of an experiment converges well."""
+    return round(_step_limits(experiment).good_gossip_step, 6)
 
 
 def compressed_update_warnings(experiment: UncheckedExperiment) -> Iterator[str]:

@@ -80,6 +80,7 @@ METHODS: Mapping[str, Preset] = {
         {"graph.kind": "complete", "radio.symmetric": False, "radio.arq": "selective_repeat"},
     ),
 }
+TUNABLE = {key for method in METHODS.values() for key in method.tunable}
 BEST = "two_bits"
 """The method without a server that reaches an accuracy with the least energy; `hearsay init` writes it."""
 

@@ -1,4 +1,4 @@
-"""The recipe of an experiment: settings that `hearsay init` chose, and which give way to the user's."""
+"""The recipe of an experiment: the choices of `hearsay init` and of rules, which give way to the user's."""
 # See docs/decisions/0190-a-recipe-gives-way.md
 
 import json
@@ -16,13 +16,20 @@ from protocol.experiment.checks.traits import unproven_warnings
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files import methods
 from protocol.experiment.files.custom_options import Table, Value
-from protocol.experiment.files.inactive import Settings, defaults, find_inactive, flat, is_spelled_out
+from protocol.experiment.files.inactive import (
+    Settings,
+    defaults,
+    find_inactive,
+    flat,
+    inactive,
+    is_spelled_out,
+)
 from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE, PARTS, WORDS, RecipePart, unsuitable_parts
+from protocol.experiment.files.recipe_rules import RATE, choose
 from protocol.experiment.files.resolve import InvalidSettings, names_key, settings_in
-from protocol.experiment.files.toml_text import parse_value
+from protocol.experiment.files.toml_text import key_of, parse_value
 
 KEY = "recipe"
-RATE = "training.learning_rate"
 Displaced: TypeAlias = frozenset[str]
 """The parts that give way, each named by its leading setting."""
 
@@ -89,6 +96,32 @@ class Recipe:
         """The value of each setting, before methods and profiles are applied."""
         return {**self.usual, **dict(settings_in(self.table)), **self.overrides}
 
+    def with_rules(self, draft: Callable[[Table], Experiment | None]) -> "Recipe":
+        """Return the recipe with the values that rules choose for the settings that are still open.
+
+        Args:
+            draft: Applies the overrides to a table, and returns what it sets and implies.
+        """
+        experiment = None if self._is_spelled_out else draft(deepcopy(self.table))
+        if experiment is None:
+            return self
+        # The name of a method only suggests its tunable values.
+        taken = dict(settings_in(experiment.model_dump(exclude_unset=True))).keys() - methods.TUNABLE
+        found = choose(experiment, lambda key: key not in taken and self._is_open(key))
+        if not found:
+            return self
+        table = deepcopy(self.table)
+        for key, value in found.items():
+            put_(table, key, deepcopy(value))
+        table[KEY] = [*self._listed, *entries(found)]
+        return Recipe(table, self.overrides, {**self.chosen, **found}, self.usual)
+
+    @property
+    def _listed(self) -> list[str]:
+        listed = self.table.get(KEY, [])
+        assert isinstance(listed, list)
+        return [str(one) for one in listed]
+
     def give_way(self, build: Callable[[Table], Experiment], folder: Path) -> "Recipe":
         """Return the recipe without the parts that the user's settings rule out.
 
@@ -135,9 +168,7 @@ class Recipe:
     def _replaced(self, folder: Path) -> Iterator[str]:
         """Yield the parts that would defeat a choice of the user, although they cause no error."""
         settings = self.settings
-        listed = self.table.get(KEY)
-        assert isinstance(listed, list)
-        yield from unsuitable_parts(settings, [str(one).partition("=")[0].strip() for one in listed])
+        yield from unsuitable_parts(settings, [key_of(one) for one in self._listed])
         for key in PARTS.keys() - self.overrides.keys():
             if is_custom(settings[key]):  # it would get the settings of the built-in one as its options
                 taken = read_keywords(str(settings[key]), folder)
@@ -185,8 +216,21 @@ class Recipe:
     def _default(self, key: str) -> "Value | None":
         return parse_value(_text(self.usual[key])) if key in self.usual else None
 
-    def changes(self, fitted: "Recipe", experiment: Experiment) -> str:
-        """Return how the experiment of a result of `give_way` differs from this recipe; empty if not."""
+    def notes(self, fitted: "Recipe", experiment: Experiment) -> Iterator[str]:
+        """Yield a line on what a file's recipe has given up, or else on what rules have chosen.
+
+        Args:
+            fitted: The result of `with_rules` and `give_way`.
+            experiment: Its experiment.
+        """
+        if all(fitted.chosen.get(key) == value for key, value in self.chosen.items()):
+            new = {key: value for key, value in fitted.chosen.items() if key not in self.chosen}
+            if new := {key: value for key, value in new.items() if not inactive(experiment, key)}:
+                yield f"chosen to suit your settings: {_briefly(new)}"
+        elif changes := self._changes(fitted, experiment):
+            yield f"the recipe gives way to your settings: it {changes}"
+
+    def _changes(self, fitted: "Recipe", experiment: Experiment) -> str:
         settings = flat(experiment)
         used = []
         dropped = []
@@ -234,6 +278,15 @@ def recipe_warnings(experiment: Experiment) -> Iterator[str]:
             f"training.learning_rate = {rate:g} is high for the recipe's AdamW; set training.optimiser = sgd "
             "if it is meant for that"
         )
+
+
+def _briefly(settings: Mapping[str, Value]) -> str:
+    """List settings by section, as in `training.optimiser = adamw, learning_rate = 0.01`."""
+    sections: dict[str, list[str]] = {}
+    for key, value in settings.items():
+        section, _, name = key.partition(".")
+        sections.setdefault(section, []).append(f"{name} = {_text(value)}")
+    return "; ".join(f"{section}.{', '.join(some)}" for section, some in sections.items())
 
 
 def _text(value: object) -> str:

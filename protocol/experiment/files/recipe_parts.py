@@ -16,7 +16,7 @@ MAX_ADAMW_RATE = 0.03
 WORDS: Mapping[str, tuple[str, ...]] = {
     "method": ("two_bits",),
     "data.encoder": ("signal", "hashing"),
-    "model.kind": ("tabular", "cnn"),
+    "model.kind": ("tabular", "cnn", "deepseek", "vector"),
     "training.optimiser": ("adamw",),
     "training.schedule": ("cosine",),
     "aggregation.kind": ("tree",),
@@ -25,6 +25,11 @@ WORDS: Mapping[str, tuple[str, ...]] = {
     "radio.fading": ("rayleigh",),
 }
 """The words that recipes choose. Any other one is the user's, even if a search and replace has listed it."""
+TABULAR_WITH_SGD: Table = {
+    "training.learning_rate": 0.3,
+    "training.clip_norm": 1.0,
+    "model.damp_gradients": True,
+}
 
 
 class RecipePart(NamedTuple):
@@ -53,7 +58,7 @@ def _sgd(settings: Settings) -> Table:
     if _has_unscaled_labels(settings):  # clipped steps would never reach large labels
         return _unclipped(settings)
     if settings["model.kind"] == "tabular":
-        return {"training.learning_rate": 0.3, "training.clip_norm": 1.0, "model.damp_gradients": True}
+        return TABULAR_WITH_SGD
     return {"training.learning_rate": 0.1, "training.clip_norm": 1.0}
 
 

@@ -38,9 +38,9 @@ def with_stage(table: Table, name: str, source: str) -> Table:
         if isinstance(listed := common.get("recipe"), list):  # what a stage sets is the user's choice
             own = dict(dotted_items(stages[name]))
             common["recipe"] = [one for one in listed if not _is_set_by(own, str(one))]
-        validation = common.get("validation")
+        validation = common.get("validation", {})
         if isinstance(validation, dict) and name != list(stages)[-1]:  # later stages need unseen test rows
-            common["validation"] = {key: value for key, value in validation.items() if key != "final_rounds"}
+            common["validation"] = validation | {"final_rounds": 0}
         return _merged(common, stages[name]) | {"name": f"{common.get('name', 'run')}-{name}"}
     if not stages and name:
         raise BadInput(f"{source}: stage = {name}: the file has no [[stage]]")

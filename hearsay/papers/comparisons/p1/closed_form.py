@@ -57,7 +57,8 @@ def closed_form(
     for kind in budgets:
         budget: Settings = {**scaled_budget(base, kind, 1.0), "transport.kind": "memory"}
         spread, fixed = both_arms(budget, **tried._asdict(), suffix=f", {kind}")
-        fitted: Settings = {**spread.settings, "training.step_rule": "fitted", "rounds": UNLIMITED}
+        rule: Settings = {"training.step_rule": "fitted", "training.averaging": "normalised"}
+        fitted: Settings = {**rule, **spread.settings, "rounds": UNLIMITED}
         worst_case = Arm(f"{WORST_CASE}, {kind}", {**spread.settings, **theory}, spread.candidates)
         arms += [Arm(f"{FITTED}, {kind}", fitted), worst_case, fixed]
     return Comparison(

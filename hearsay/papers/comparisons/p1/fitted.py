@@ -51,7 +51,7 @@ def fitted_against_fixed(
         fitted: Settings = {**spread.settings, "training.step_rule": "fitted", "rounds": UNLIMITED}
         arms.append(Arm(f"{PLAIN}, {name}", {**fitted, **plain}))
         arms.append(Arm(f"{NO_FIT}, {name}", {**spread.settings, **plain}))
-        arms.append(Arm(f"{NORMALISED}, {name}", fitted))
+        arms.append(Arm(f"{NORMALISED}, {name}", {**fitted, "training.averaging": "normalised"}))
         arms.append(fixed)
     return Comparison(
         name=f"fitted-{base.name.removeprefix('p1-')}",

@@ -1,0 +1,218 @@
+"""The defaults that depend on other settings. They join the recipe, and so give way to the user's settings.
+
+No rule may depend on the samples, which a coordinator cannot read under Compose or at sites.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.base.site_files import is_per_device
+from protocol.experiment.checks.compression import check_mixing_step, good_mixing_step
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import Table, Value
+from protocol.experiment.files.inactive import flat, inactive, nested
+from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE, TABULAR_WITH_SGD
+from protocol.stored.formats.settings import Release
+
+FIRST_WITH_RULES = Release(0, 11)
+"""Folders of earlier releases get no choices. To change a rule, keep the former one for its releases."""
+MIN_GROUPS = 5
+"""With fewer, one group for testing and one for validation would take half of the rows or more."""
+VALIDATION_FRACTION = 0.15
+FINAL_ROUNDS = 10
+RATE = "training.learning_rate"
+_QUADRATIC: Table = {"data.kind": "quadratic", "model.kind": "vector", "task.kind": "quadratic"}
+
+
+@dataclass
+class Draft:
+    """An experiment with the choices so far, whose settings may still conflict."""
+
+    experiment: Experiment
+    is_unwritten: Callable[[str], bool]
+    """Returns whether the user has neither set a key nor implied its value."""
+    chosen: Table = field(default_factory=dict)
+
+    def is_open(self, key: str) -> bool:
+        """Return whether neither the user nor an earlier rule has decided a setting."""
+        return key not in self.chosen and self.is_unwritten(key)
+
+    @property
+    def has_chosen_tabular(self) -> bool:
+        """Whether a rule has chosen the model for tables, which comes with its training."""
+        return self.chosen.get("model.kind") == "tabular"
+
+
+class Computed(NamedTuple):
+    """A value that depends on other settings."""
+
+    text: str
+    """Its description in Markdown, for the manual."""
+    value: Callable[[Experiment], float]
+
+
+class Rule(NamedTuple):
+    """Values for those of some settings that are still open."""
+
+    when: str
+    """The condition in Markdown, for the manual."""
+    holds: Callable[[Experiment, Draft], object]
+    settings: Mapping[str, "Value | Computed"]
+
+
+def _needs_tabular_model(experiment: Experiment, draft: Draft) -> bool:
+    return (experiment.data.kind == "table" or experiment.data.has_encoder) and draft.is_open("model.kind")
+
+
+def _suits_adamw(experiment: Experiment, draft: Draft) -> bool:
+    training = experiment.training
+    if experiment.model.kind not in ("tabular", "vit", "deepseek", "pretrained"):
+        return False
+    if training.momentum or experiment.model.damp_gradients:  # both are for SGD
+        return False
+    return draft.is_open(RATE) or ("model.kind" in draft.chosen and training.learning_rate <= MAX_ADAMW_RATE)
+
+
+def _adamw_rate(experiment: Experiment) -> float:
+    model = experiment.model
+    if model.is_pretrained and model.train == "all":
+        return 3e-5
+    return {"tabular": 0.01, "vit": 0.001, "pretrained": 0.001}.get(model.kind, 0.003)
+
+
+_ADAMW_RATE = Computed(
+    "0.01 for `tabular`, 0.001 for `vit` and `pretrained` (0.00003 if all weights train), otherwise 0.003",
+    _adamw_rate,
+)
+
+
+def _draws_test_set(experiment: Experiment, draft: Draft) -> bool:
+    return not (experiment.data.test or experiment.data.test_file) and draft.is_open("data.test_by")
+
+
+def _tests_on_groups(experiment: Experiment, draft: Draft) -> bool:
+    data = experiment.data
+    return bool(data.group) and data.partition != "groups" and _draws_test_set(experiment, draft)
+
+
+def _can_validate(experiment: Experiment) -> bool:
+    """Return whether validation is safe to choose; custom code may make its own batches."""
+    return not (is_custom(experiment.task.kind) and is_custom(experiment.model.kind))
+
+
+RULES = (
+    Rule(
+        "one of these three is set",
+        lambda e, _: e.data.kind == "quadratic" or e.model.kind == "vector" or e.task.kind == "quadratic",
+        _QUADRATIC,
+    ),
+    Rule(
+        "`data.kind` is `python`, `shakespeare` or `text`",
+        lambda e, _: e.data.kind in ("python", "shakespeare", "text"),
+        {"task.kind": "language"},
+    ),
+    Rule("`data.kind` is `sums`", lambda e, _: e.data.kind == "sums", {"task.kind": "solutions"}),
+    Rule("the task is for a language model", lambda e, _: e.has_language_model, {"model.kind": "deepseek"}),
+    Rule(
+        "a table or an encoder has no model, and training is private",
+        lambda e, draft: _needs_tabular_model(e, draft) and e.privacy.is_on,
+        {"model.kind": "mlp", "model.hidden": []},
+    ),
+    Rule(
+        "a table or an encoder has no model",
+        _needs_tabular_model,
+        {
+            "model.kind": "tabular",
+            "model.hidden": [64, 64],
+            "training.schedule": "cosine",
+            "training.batch_size": 64,
+            "validation.fraction": VALIDATION_FRACTION,
+        },
+    ),
+    Rule(
+        "`tabular` is from this table, and `training.local_steps` is not set",
+        lambda _, draft: draft.has_chosen_tabular and draft.is_open("training.local_steps"),
+        {"training.local_epochs": 1},
+    ),
+    Rule(
+        "the model is `tabular`, `vit`, `deepseek` or `pretrained`, and no momentum or learning rate is set; "
+        f"beside a model from this table, the rate may be up to {MAX_ADAMW_RATE}",
+        _suits_adamw,
+        {"training.optimiser": "adamw"},
+    ),
+    Rule("the optimiser is `adamw`", lambda e, _: e.training.optimiser == "adamw", {RATE: _ADAMW_RATE}),
+    Rule(
+        "`tabular` is from this table, and the optimiser is `adamw`",
+        lambda e, draft: draft.has_chosen_tabular and e.training.optimiser == "adamw",
+        {"training.adamw_betas": [0.9, 0.95], "training.weight_decay": 0.1},
+    ),
+    Rule(
+        "the optimiser of `tabular` is `sgd`, and the model or the learning rate is not set",
+        lambda e, draft: (
+            (e.model.kind, e.training.optimiser) == ("tabular", "sgd")
+            and (draft.has_chosen_tabular or draft.is_open(RATE))
+        ),
+        TABULAR_WITH_SGD,
+    ),
+    Rule(
+        "`data.kind` is `leaf`, with one folder for all devices",
+        lambda e, _: e.data.kind == "leaf" and not is_per_device(e.data.file),
+        {"data.partition": "groups"},
+    ),
+    Rule(
+        "`data.group` is set, but no test set, and the partition is not by groups",
+        _tests_on_groups,
+        {"data.test_by": "groups", "data.min_groups": MIN_GROUPS},
+    ),
+    Rule(
+        "`data.time` is set, but no test set",
+        lambda e, draft: e.data.time and _draws_test_set(e, draft),
+        {"data.test_by": "time"},
+    ),
+    Rule(
+        "`data.test_by` is `time`, and model and task are not both custom",
+        lambda e, _: e.data.test_by == "time" and _can_validate(e),
+        {"validation.fraction": VALIDATION_FRACTION, "validation.final_rounds": FINAL_ROUNDS},
+    ),
+    Rule(
+        "gossip with a sparse codec would diverge",
+        lambda e, _: any(check_mixing_step(e)),
+        {
+            "aggregation.step": Computed(
+                "twice `codec.share` for `top_k`, and half of it for `random_k`", good_mixing_step
+            )
+        },
+    ),
+    Rule(
+        "`aggregation.overlap_steps` delays an outer step whose method has a higher momentum",
+        lambda e, _: e.overlap_steps and e.aggregation.outer_momentum > 0.7,
+        {"aggregation.outer_momentum": 0.7},
+    ),
+    Rule(
+        "local steps are adaptive, with the fitted rule or another optimiser than `sgd`",
+        lambda e, _: e.training.is_fitted or e.training.optimiser != "sgd",
+        {"training.averaging": "plain"},
+    ),
+    Rule("`device.compute` is `wall`", lambda e, _: e.device.compute == "wall", {"runtime.clock": "paced"}),
+)
+"""Each rule sees the choices of those before it."""
+
+
+def choose(experiment: Experiment, is_unwritten: Callable[[str], bool]) -> Table:
+    """Return the values that suit the settings of the user, by key.
+
+    Args:
+        experiment: The experiment with only the user's settings, which may conflict until these are added.
+        is_unwritten: Returns whether the user has left a setting open.
+    """
+    draft = Draft(experiment, is_unwritten)
+    for rule in RULES:
+        keys = list(filter(draft.is_open, rule.settings)) if rule.holds(draft.experiment, draft) else []
+        for key in keys:
+            value = rule.settings[key]
+            draft.chosen[key] = value.value(draft.experiment) if isinstance(value, Computed) else value
+        if keys:
+            draft.experiment = Experiment.restore(nested(flat(experiment) | draft.chosen))
+    return {key: value for key, value in draft.chosen.items() if not inactive(draft.experiment, key)}
