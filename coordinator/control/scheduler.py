@@ -12,7 +12,6 @@ from coordinator.schedule.cost_estimate import estimate_costs, estimate_server_c
 from coordinator.schedule.epochs import Epochs, Reports, SchedulePosition, plan_gossip
 from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.overhead import overhead_warnings
-from coordinator.schedule.overlap import overlap_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import price_server
 from coordinator.schedule.staleness import staleness_warnings
@@ -55,7 +54,6 @@ class AllReduceScheduler:
             *hearing_warnings(inputs.whole.grid),
             *overhead_warnings(inputs.whole.grid),
             *staleness_warnings(self.experiment),
-            *overlap_warnings(self.experiment),
         )
         if self.experiment.aggregation.kind == "server":
             self.cost_estimates.update(estimate_server_costs(inputs))

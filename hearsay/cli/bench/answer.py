@@ -10,8 +10,16 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from coordinator.schedule.overlap import BETTER_MOMENTUM, has_high_momentum
-from hearsay.cli.bench.bottleneck import PARTS, bottleneck, channel_share, evaluation_share, share, slowest
+from hearsay.cli.bench.bottleneck import (
+    BETTER_MOMENTUM,
+    PARTS,
+    bottleneck,
+    channel_share,
+    evaluation_share,
+    has_high_momentum,
+    share,
+    slowest,
+)
 from hearsay.cli.bench.cases import Case
 from hearsay.cli.bench.latency import PICTURE, Bench
 from hearsay.cli.bench.period import misses_checkpoints

@@ -8,10 +8,10 @@ from statistics import median
 from typing import NamedTuple
 
 from coordinator.results.summary.evaluation_cost import EVALUATE_LESS, longest_process_wall_s
-from coordinator.schedule.overlap import BETTER_MOMENTUM, has_high_momentum
 from hearsay.cli.bench.changes import changed
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Measurement, Times, middle
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.recipe_rules import DELAYED_MOMENTUM
 from protocol.experiment.workers import worker_size
 
 PARTS = {
@@ -27,6 +27,12 @@ HEALTHY_SHARE = 1 / 2
 """A run that trains for more than this share of its time is healthy."""
 BUSY_SHARE = 2 / 3
 """Share of all cores' time that the devices must use for the cores to be their bottleneck."""
+BETTER_MOMENTUM = f"aggregation.outer_momentum = {DELAYED_MOMENTUM}"
+
+
+def has_high_momentum(experiment: Experiment) -> bool:
+    """Say whether the outer momentum would amplify the delay of an overlapped exchange."""
+    return experiment.correction == "outer" and experiment.aggregation.outer_momentum > DELAYED_MOMENTUM
 
 
 class _Remedy(NamedTuple):

@@ -84,8 +84,9 @@ class _Sets:
             is_shared = np.isin(values.array[self.test], values.array[self.train])
             if is_shared.mean() < MIN_SHARED:
                 continue
-            remedy = f'set data.group = {_quoted(values)} and data.test_by = "groups"'
+            remedy = f"set data.group = {_quoted(values)}"
             if self.data.test_by == "time":
+                remedy += ' and data.test_by = "groups"'
                 if not self._neighbours_tell(values.array):
                     continue
                 if values in self.raw.columns:
@@ -104,7 +105,8 @@ class _Sets:
         named = match_names([self.data.time], [one.name for one in columns]).values()
         time = next((columns[k] for k in named), None) or find_time(self.raw, self.labels)
         if time and self._neighbours_tell(time.array):
-            remedy = f'set data.time = {_quoted(time)} and data.test_by = "time"'
+            is_decided = self.data.time or self.data.group
+            remedy = f"set data.time = {_quoted(time)}" + ' and data.test_by = "time"' * bool(is_decided)
             return self._warning("lie between training samples in time order", "later rows", remedy)
         is_by_samples = self.is_split_here and self.data.test_by == "samples"
         if (
@@ -129,7 +131,7 @@ class _Sets:
     def _general_remedy(self) -> str:
         if self.data.kind != "table":
             return 'give hearsay.Dataset the `groups` of the samples, and set data.test_by = "groups"'
-        return "name the person or recording in data.group, or the time in data.time, and set data.test_by"
+        return "name the person or recording in data.group, or the time in data.time"
 
     def _warning(self, problem: str, subject: str, remedy: str) -> str:
         remedy = remedy if self.is_split_here else f"test on {subject}"

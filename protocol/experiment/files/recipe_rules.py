@@ -22,6 +22,8 @@ MIN_GROUPS = 5
 """With fewer, one group for testing and one for validation would take half of the rows or more."""
 VALIDATION_FRACTION = 0.15
 FINAL_ROUNDS = 10
+DELAYED_MOMENTUM = 0.7
+"""A higher outer momentum amplifies the delay of an overlapped exchange."""
 RATE = "training.learning_rate"
 _QUADRATIC: Table = {"data.kind": "quadratic", "model.kind": "vector", "task.kind": "quadratic"}
 
@@ -187,8 +189,8 @@ RULES = (
     ),
     Rule(
         "`aggregation.overlap_steps` delays an outer step whose method has a higher momentum",
-        lambda e, _: e.overlap_steps and e.aggregation.outer_momentum > 0.7,
-        {"aggregation.outer_momentum": 0.7},
+        lambda e, _: e.overlap_steps and e.aggregation.outer_momentum > DELAYED_MOMENTUM,
+        {"aggregation.outer_momentum": DELAYED_MOMENTUM},
     ),
     Rule(
         "local steps are adaptive, with the fitted rule or another optimiser than `sgd`",

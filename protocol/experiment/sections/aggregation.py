@@ -163,7 +163,7 @@ class Aggregation(Section):
     quasi_global_momentum: Annotated[float, Field(gt=0, lt=1), When("correction = quasi_global")] = 0.9
     """Momentum beta, which makes steps 1 / (1 - beta) times as long."""
     outer_momentum: Annotated[float, Field(ge=0, lt=1), When("correction = outer")] = 0.5
-    """Momentum mu of the outer optimiser. The method `diloco` sets 0.9; with overlap, use about 0.7."""
+    """Momentum mu of the outer optimiser. The method `diloco` sets 0.9, or 0.7 with overlap."""
     outer_rate: Annotated[
         float, Field(gt=0, allow_inf_nan=False), When("correction = outer or method = sparseloco")
     ] = 0.7

@@ -14,7 +14,6 @@ from hearsay.cli.init.examples import SCRIPTS, STUDIES, examples
 from node.commands.describe import describe
 from node.workloads.encoders.advice import advise
 from protocol.experiment.base.site_files import of_device
-from protocol.experiment.files.inactive import inactive
 from protocol.experiment.files.recipe import chosen_settings
 from protocol.experiment.files.toml_file import files_read, load, load_stages
 from protocol.experiment.files.toml_text import TomlText
@@ -37,9 +36,6 @@ def test_example_is_whole(name, tmp_path):
     assert len(file.read_text().split()) < 400
     written = experiments(file)
     table, example = (tomllib.loads(one.read_text()) for one in (file, examples()[name]))
-    has_profile = "profile" in example.get("radio", {})  # which has the fitted grid already
-    if not (has_profile or any(inactive(one, "radio.grid") for one in written)):
-        example.setdefault("radio", {})["grid"] = "fitted"
     if "evaluate" not in example.get("training", {}) and "evaluate" in table.get("training", {}):
         example.setdefault("training", {})["evaluate"] = "mean"
     assert len(chosen_settings(table, name)) == len(table.pop("recipe", []))

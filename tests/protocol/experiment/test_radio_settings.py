@@ -443,7 +443,12 @@ CONTRADICTIONS = {
         "theory.smoothness, gradient_variance, heterogeneity and initial_gap",
     ),
     "steps of AdamW normalised": (
-        ["budget.joules=9", "training.local_steps=adaptive", "training.optimiser=adamw"],
+        [
+            "budget.joules=9",
+            "training.local_steps=adaptive",
+            "training.optimiser=adamw",
+            "training.averaging=normalised",
+        ],
         "training.averaging = normalised: needs updates that are plain sums of SGD steps, so it cannot be "
         "combined with training.optimiser = adamw; set training.averaging = plain, or set "
         "training.optimiser = sgd",

@@ -40,7 +40,7 @@ SGD = {
     "training.clip_norm": 1,
     "model.damp_gradients": True,
 }
-NO_VALIDATION = {"validation.fraction": 0, "validation.patience_rounds": 30, "validation.cap_loss": False}
+NO_VALIDATION = {"validation.fraction": 0, "validation.patience_rounds": 30}
 
 
 @pytest.fixture(scope="module")

@@ -61,7 +61,10 @@ CASES = [
     ({"method": "choco", "codec.share": 0.01}, {"aggregation.step": 0.02}),
     ({"method": "diloco", "aggregation.overlap_steps": 2}, {"aggregation.outer_momentum": 0.7}),
     ({"method": "diloco"}, {"aggregation.outer_momentum": 0.9}),
-    (ADAPTIVE | {"training.step_rule": "fitted", "aggregation.kind": "tree"}, {"training.averaging": "plain"}),
+    (
+        ADAPTIVE | {"training.step_rule": "fitted", "aggregation.kind": "tree"},
+        {"training.averaging": "plain"},
+    ),
     (ADAPTIVE | {OPTIMISER: "adamw"}, {"training.averaging": "plain"}),
     (ADAPTIVE, {"training.averaging": "normalised"}),
     ({"device.compute": "wall"}, {"runtime.clock": "paced"}),
