@@ -138,6 +138,9 @@ def test_sweep_ends_without_repeating_a_run_or_its_tuning(shell, tmp_path, copy)
 
 @pytest.mark.processes
 def test_sweep_gets_more_rounds(shell, study):
-    """The finished point of the built-in method continues from its checkpoint."""
+    """The finished points start again, since this release may compute other bits, and are kept."""
     sweep = continue_sweep(shell, study, "longer", "--set=rounds=6")
-    assert events(sweep.folder / "points/variant=Exact%20diffusion,seed=1", "resumed")
+    name = "variant=Exact%20diffusion,seed=1"
+    longer, shorter = (hearsay.load(sweep.folder / place / name) for place in ("points", ".replaced/1"))
+    assert not events(longer.folder, "resumed")
+    assert longer.summary.rounds == 6 > shorter.summary.rounds
