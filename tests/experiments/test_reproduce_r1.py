@@ -43,7 +43,7 @@ def test_verdicts(scores, length, expected):
         run = fake_run(
             arm, Path("nowhere"), experiment, summary(score_mean=score, devices=2, compute_air_s=1)
         )
-        run.history = SimpleNamespace(started=SimpleNamespace(flops_per_sample=1e6))
+        run.history = SimpleNamespace(started=SimpleNamespace(flops_per_sample=2e6))
         run.rounds = pd.DataFrame(
             [
                 {

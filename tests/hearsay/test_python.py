@@ -52,7 +52,7 @@ def test_notebook(small):
     NotebookClient(book, timeout=RUN_WALL_S, resources={"metadata": {"path": small.parent}}).execute()
     _, run, model, figure, sweep, objects = ([dict(o) for o in cell.outputs] for cell in book.cells)
     shown = [output["data"]["text/plain"] for output in run if "data" in output]
-    progress, where, result = [text for text in shown if "cycles_per_sample" not in text]  # a tiny model
+    progress, where, result = shown
     assert "computing on the CPU" in where
     assert "round 6 of 6, accuracy 0." in progress
     assert result.startswith("<Run small-")

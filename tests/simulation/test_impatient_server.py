@@ -35,7 +35,7 @@ def rounds_used(fleet, client):
 
 
 def warnings_of(fleet):
-    return [line for line in fleet.summary.warnings if "cycles_per_sample" not in line]
+    return list(fleet.summary.warnings)
 
 
 def assert_all_end_with_one_model(fleet):

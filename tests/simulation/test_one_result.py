@@ -76,7 +76,7 @@ def draw(seed):
     settings["training"] = {"local_steps": 1} | training
     if kind == "budgets":
         settings["rounds"] = random.choice((8, 20))  # some devices leave early, or all of them
-        settings["device"] = {"cycles_per_sample": 1e6, "idle_power_w": 0.1}
+        settings["device"] = {"cycles_per_sample": 1e6, "idle_power_w": 0.1, "tx_circuit_power_w": 0}
         settings["budget"] = {"joules": [random.uniform(0.02, 0.1) for _ in range(4)]}
         settings["data"] = {"num_features": 100}
     return Plan("local", faults, settings, seed=seed)

@@ -166,7 +166,6 @@ def test_sites_print_simulated_costs_only_if_a_setting_asks_for_them(summary_of,
     summary = summary_of([1.0, 1.0], BUILT_IN | settings, at_sites=at_sites)
     text = printed(summary)
     assert ("(J)" in text, "simulated" in text.partition("run folder")[0]) == (shown, shown)
-    assert ("cycles_per_sample" in "".join(summary.warnings)) == shown
     assert (summary.joules, summary.air_s) == (20, 20)
 
 

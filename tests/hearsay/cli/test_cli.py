@@ -154,7 +154,7 @@ def test_plan(commands, shell, small):
     assert all(0 <= loss <= 1 for link in plan["links"] for loss in link["packet_loss"])
     assert plan["num_slots"] == 4
     assert plan["superframe_s"] == pytest.approx(SUPERFRAME_AIR_S, rel=1e-12)
-    assert [line.split()[0] for line in plan["warnings"]] == ["device.cycles_per_sample"]
+    assert plan["warnings"] == []
     code, stdout, _ = shell("plan", small, "--set", "aggregation.round_deadline_air_s=0.008")
     assert code == 0
     said = " ".join(stdout.split())

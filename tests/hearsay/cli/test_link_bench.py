@@ -372,8 +372,8 @@ def test_noiseless_link_by_hand():
     assert point.attempts_mean == 1
     assert point.airtime_s == pytest.approx(airtime_s)
     assert point.goodput_bps == pytest.approx(delivered_bits / airtime_s)
-    assert point.joules == pytest.approx((0.01 + 0.05) * airtime_s)  # 10 dBm to send, 50 mW to receive
-    assert point.joules_per_bit == pytest.approx(0.06 * airtime_s / delivered_bits)
+    assert point.joules == pytest.approx((0.01 + 2 * 0.05) * airtime_s)  # 10 dBm, and 50 mW at each end
+    assert point.joules_per_bit == pytest.approx(0.11 * airtime_s / delivered_bits)
     for name in ("airtime_s", "goodput_bps", "joules_per_bit"):
         assert getattr(point, f"{name}_theory") == pytest.approx(getattr(point, name))
 
@@ -384,7 +384,7 @@ def test_airtime_and_joules_by_hand():
     point = measure_point(bench(packets=10, fading="none", snr_db=100, **options))
     airtime_s = 10 * 2048 / (4 * 0.5 * 1e5) + HEADER_BITS / 1e5  # without acknowledgements
     assert point.airtime_s == pytest.approx(airtime_s)
-    assert point.joules == pytest.approx((0.1 + 0.2) * airtime_s)
+    assert point.joules == pytest.approx((0.1 + 2 * 0.2) * airtime_s)
     assert point.joules_per_bit_theory == pytest.approx(point.joules_per_bit)
 
 

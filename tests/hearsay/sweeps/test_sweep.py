@@ -132,9 +132,7 @@ def test_output_of_sweep(swept):
     assert (out / "sweep.png").read_bytes().startswith(b"\x89PNG")
     assert {p.name for p in out.iterdir()} == {"sweep.json", "sweep.png", "points", ".lock", "format.json"}
     assert stderr.index("1 of 4: ") < stderr.index("most frequent class"), "a warning follows its point"
-    warnings = tuple(
-        f"hearsay: warning: {one}" for one in ("device.cycles", "the accuracy", "the devices split")
-    )
+    warnings = tuple(f"hearsay: warning: {one}" for one in ("the accuracy", "the devices split"))
     notes = (*warnings, "hearsay: devices share worker processes")
     lines = [line for line in stderr.splitlines() if not line.startswith(notes)]
     for number, line in enumerate(lines[:4], start=1):

@@ -718,10 +718,10 @@ OTHERS = Experiment(
 TRACKING = Experiment(
     aggregation=Aggregation(method="gradient_tracking", final_average=True, error_decay=0.5, resync=False),
     radio=Radio(
-        grid="fitted",
+        grid="continuous",
         contention=Contention(max_repeats=3),
         duty_cycle=0.1,
-        sensing="power",
+        sensing="graph",
         phy=PhySection(decoder="soft"),
     ),
 )
