@@ -259,7 +259,8 @@ BESIDE = {
         "training.local_epochs": 1,
         "training.batch_size": 40,
     },
-    **{f"radio.contention.{key}": CONTENDED for key in ("window_max", "ack_s", "max_repeats")},
+    **{f"radio.contention.{key}": CONTENDED for key in ("window_max", "max_repeats")},
+    "radio.contention.ack_s": CONTENDED | {"radio.tx_power_dbm": 10.0},  # only packets that arrive get one
     "radio.sensing": {"radio.access": "aloha"},
     "radio.contention.busy_window_max": POWER | {"radio.phy.kind": "oqpsk"},
     "radio.contention.max_backoffs": POWER | {"radio.phy.kind": "oqpsk"},
