@@ -6,7 +6,7 @@ import pytest
 from node.radio.codecs.tree import TreeCodec
 from protocol.experiment.files.methods import METHODS
 from protocol.experiment.files.overrides import with_overrides
-from tests.support.rehearsal import rehearse
+from tests.support.rehearsal import BY_HAND, rehearse
 
 ARQ = "radio.arq=selective_repeat radio.max_attempts=2"
 TREE = "aggregation.kind=tree aggregation.chunks=2 aggregation.step=0.3"
@@ -54,7 +54,8 @@ def lossy(settings):
         "model": {"kind": "mlp", "hidden": [24]},
         "training": {"local_steps": 2, "evaluate_every": 0},
         "codec": {"packet_bytes": 80},
-        "radio": {"tx_power_dbm": -5},
+        "device": dict(BY_HAND["device"]),  # the budgets suit these costs
+        "radio": {**BY_HAND["radio"], "tx_power_dbm": -5},
         "runtime": {"checkpoint_every": 1},
     }
     return with_overrides(table, settings.split(), source="", tell=lambda _: None)

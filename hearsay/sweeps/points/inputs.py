@@ -15,7 +15,7 @@ from typing import TypeAlias
 
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.folder.run_folder import SUMMARY, write_whole
-from protocol.components.loader import file_of, unimported_file
+from protocol.components.loader import file_of, is_importing, unimported_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import by_section, custom_components, options_of
 from protocol.experiment.files.stages import last_stage
@@ -43,6 +43,8 @@ MAX_HASHED_BYTES = 2**30
 """Larger inputs are compared by the sizes and modification times of their files."""
 Stamps: TypeAlias = tuple[tuple[Path, int, int, int], ...]
 """Path, size, and times of modification and of change of each file."""
+_OPENED_AT_IMPORT: defaultdict[Path | None, dict[str, Opening]] = defaultdict(dict)
+"""By project and file. This process imports a component once, but all later points depend on what it read."""
 
 
 def find_inputs(experiment: Experiment, script: UserScript | None, folder: Path) -> dict[str, Path]:
@@ -83,12 +85,19 @@ def recorded(
     hashes = {key: _hash(inputs[key], stamps) for key, stamps in before.items()}
     started_ns = time_ns()
     openings: list[Opening] = []
-    with watching_thread(FileWatch(project, folder, openings.append)) if project else nullcontext():
+
+    def keep(opening: Opening) -> None:
+        openings.append(opening)
+        if is_importing():
+            _OPENED_AT_IMPORT[project][opening[0]] = opening
+
+    with watching_thread(FileWatch(project, folder, keep)) if project else nullcontext():
         yield
     read: dict[str, object] = {}
     if project:
         ignored = [*inputs.values(), cache_folder(), state_folder()]  # inputs have entries of their own
-        read[OPENED] = _hash_opened(project, [*openings, *take_journal(folder)], ignored, started_ns)
+        openings += [*_OPENED_AT_IMPORT[project].values(), *take_journal(folder)]
+        read[OPENED] = _hash_opened(project, openings, ignored, started_ns)
     for key, path in inputs.items():
         if key in MODELS or _stamps(path) == before[key]:
             read[key] = hashes[key]

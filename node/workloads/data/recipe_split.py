@@ -7,7 +7,9 @@ from protocol.data.spelling import listed, match_names
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data
+from protocol.stored.evaluated_run import start_folder
 from protocol.stored.fixed_schema import fixed_schema
+from protocol.stored.reading import stored_experiment
 
 _KEYS = ("group", "min_groups", "time", "test_by")
 
@@ -30,8 +32,17 @@ def plain_splits(experiment: Experiment) -> Iterator[Data]:
 
 
 def for_earlier_model(experiment: Experiment) -> Data:
-    """Return the settings of the data; the recipe's split gives way to a model that reads its groups."""
+    """Return the settings of the data; the recipe's split gives way to that of `model.start_from`.
+
+    It also gives way to a model that reads its groups.
+    """
     data = experiment.data
+    with suppress(BadInput):  # the model may come without the settings of its run
+        if experiment.model.start_from and "data.test_by" in experiment.recipe_keys:
+            earlier = stored_experiment(start_folder(experiment)).data
+            # Any other split would test on rows that this model has trained on.
+            if (earlier.group, earlier.time) == (data.group, data.time):
+                data = data.model_copy(update={"test_by": earlier.test_by, "min_groups": earlier.min_groups})
     with suppress(BadInput):  # a site need not have the file of data.schema_from
         schema = fixed_schema(experiment) if "data.group" in experiment.recipe_keys else None
         if schema and match_names([data.group], [one.name for one in schema.columns if one.num_features]):

@@ -96,18 +96,21 @@ class Recipe:
         """The value of each setting, before methods and profiles are applied."""
         return {**self.usual, **dict(settings_in(self.table)), **self.overrides}
 
-    def with_rules(self, draft: Callable[[Table], Experiment | None]) -> "Recipe":
+    def with_rules(
+        self, draft: Callable[[Table], Experiment | None], of_stages: Table | None = None
+    ) -> "Recipe":
         """Return the recipe with the values that rules choose for the settings that are still open.
 
         Args:
             draft: Applies the overrides to a table, and returns what it sets and implies.
+            of_stages: The choices for the settings that all stages of the file share.
         """
         experiment = None if self._is_spelled_out else draft(deepcopy(self.table))
         if experiment is None:
             return self
         # The name of a method only suggests its tunable values.
         taken = dict(settings_in(experiment.model_dump(exclude_unset=True))).keys() - methods.TUNABLE
-        found = choose(experiment, lambda key: key not in taken and self._is_open(key))
+        found = choose(experiment, lambda key: key not in taken and self._is_open(key), of_stages)
         if not found:
             return self
         table = deepcopy(self.table)

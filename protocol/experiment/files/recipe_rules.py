@@ -41,6 +41,17 @@ class Draft:
         """Return whether neither the user nor an earlier rule has decided a setting."""
         return key not in self.chosen and self.is_unwritten(key)
 
+    def take(self, settings: Mapping[str, "Value | Computed"]) -> None:
+        """Choose those of some settings that are open."""
+        found = {
+            key: value.value(self.experiment) if isinstance(value, Computed) else value
+            for key, value in settings.items()
+            if self.is_open(key)
+        }
+        if found:
+            self.chosen |= found
+            self.experiment = Experiment.restore(nested(flat(self.experiment) | found))
+
     @property
     def has_chosen_tabular(self) -> bool:
         """Whether a rule has chosen the model for tables, which comes with its training."""
@@ -75,6 +86,13 @@ def _suits_adamw(experiment: Experiment, draft: Draft) -> bool:
     if training.momentum or experiment.model.damp_gradients:  # both are for SGD
         return False
     return draft.is_open(RATE) or ("model.kind" in draft.chosen and training.learning_rate <= MAX_ADAMW_RATE)
+
+
+def _adapts_tabular_to_sgd(experiment: Experiment, draft: Draft) -> bool:
+    if experiment.task.kind == "regression" and not experiment.scales_labels:  # clipped steps stay too short
+        return False
+    is_with_sgd = (experiment.model.kind, experiment.training.optimiser) == ("tabular", "sgd")
+    return is_with_sgd and (draft.has_chosen_tabular or draft.is_open(RATE))
 
 
 def _adamw_rate(experiment: Experiment) -> float:
@@ -125,9 +143,12 @@ RULES = (
     Rule(
         "a table or an encoder has no model",
         _needs_tabular_model,
+        {"model.kind": "tabular", "model.hidden": [64, 64]},
+    ),
+    Rule(
+        "`tabular` is from this table",
+        lambda _, draft: draft.has_chosen_tabular,
         {
-            "model.kind": "tabular",
-            "model.hidden": [64, 64],
             "training.schedule": "cosine",
             "training.batch_size": 64,
             "validation.fraction": VALIDATION_FRACTION,
@@ -151,12 +172,9 @@ RULES = (
         {"training.adamw_betas": [0.9, 0.95], "training.weight_decay": 0.1},
     ),
     Rule(
-        "the optimiser of `tabular` is `sgd`, and the model or the learning rate is not set",
-        lambda e, draft: (
-            (e.model.kind, e.training.optimiser) == ("tabular", "sgd")
-            and (draft.has_chosen_tabular or draft.is_open(RATE))
-        ),
-        TABULAR_WITH_SGD,
+        "`tabular` gets no AdamW, the model or the learning rate is not set, and any labels are scaled",
+        _adapts_tabular_to_sgd,
+        {"training.optimiser": "sgd", **TABULAR_WITH_SGD},
     ),
     Rule(
         "`data.kind` is `leaf`, with one folder for all devices",
@@ -202,19 +220,22 @@ RULES = (
 """Each rule sees the choices of those before it."""
 
 
-def choose(experiment: Experiment, is_unwritten: Callable[[str], bool]) -> Table:
+def choose(
+    experiment: Experiment, is_unwritten: Callable[[str], bool], of_stages: Table | None = None
+) -> Table:
     """Return the values that suit the settings of the user, by key.
 
     Args:
         experiment: The experiment with only the user's settings, which may conflict until these are added.
         is_unwritten: Returns whether the user has left a setting open.
+        of_stages: The choices for the settings that all stages of the file share. A stage keeps their model
+            and their split, or it could not load its first model, or would test on rows that this has seen.
     """
     draft = Draft(experiment, is_unwritten)
+    for lead, other in (("model.kind", "model.hidden"), ("data.test_by", "data.min_groups")):
+        if of_stages and lead in of_stages and is_unwritten(lead):
+            draft.take({key: of_stages[key] for key in (lead, other) if key in of_stages})
     for rule in RULES:
-        keys = list(filter(draft.is_open, rule.settings)) if rule.holds(draft.experiment, draft) else []
-        for key in keys:
-            value = rule.settings[key]
-            draft.chosen[key] = value.value(draft.experiment) if isinstance(value, Computed) else value
-        if keys:
-            draft.experiment = Experiment.restore(nested(flat(experiment) | draft.chosen))
+        if rule.holds(draft.experiment, draft):
+            draft.take(rule.settings)
     return {key: value for key, value in draft.chosen.items() if not inactive(draft.experiment, key)}

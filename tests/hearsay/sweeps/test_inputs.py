@@ -14,6 +14,7 @@ import pytest
 import hearsay
 from coordinator.launch.scripts.user_script import UserScript
 from hearsay.sweeps.points.inputs import find_inputs, has_same_inputs, has_same_opened_files, recorded
+from protocol.components.loader import load
 from protocol.host.storage.opened_files import JOURNAL
 
 PLANNED_NS = 10**18
@@ -144,6 +145,16 @@ def test_content_of_an_opened_file_counts(point, config, capsys):
     assert "the content of in has changed" in capsys.readouterr().err
     config.unlink()
     assert not is_current()
+
+
+def test_file_that_a_component_read_at_its_import_counts_for_later_points(point, config):
+    (part := point.parent / "links.py").write_text(f"open({str(config)!r}).close()\ndef links(): ...")
+    os.utime(part, (1, 1))
+    (later := point.with_name("later")).mkdir()
+    checks = [reads(one, lambda: load("graph.kind", f"{part}:links")) for one in (point, later)]
+    assert [is_current() for is_current in checks] == [True, True]
+    config.write_text("2")
+    assert [is_current() for is_current in checks] == [False, False]
 
 
 def test_opened_file_moves_with_its_project(point, config, tmp_path_factory):

@@ -9,6 +9,7 @@ from coordinator.results.summary.differences import find_differences
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from node.workloads.data.datasets import forget_data, open_all
+from node.workloads.data.recipe_split import for_earlier_model
 from protocol.experiment.files.inactive import flat
 from protocol.experiment.files.recipe_rules import RULES
 from protocol.experiment.files.toml_file import dump, load, load_stages
@@ -113,6 +114,37 @@ def test_only_the_last_stage_learns_the_test_rows(write):
         'data = {kind = "table", file = "log.csv", time = "day"}\nstage = [{name = "one"}, {name = "two"}]'
     )
     assert [one.has_final_rounds for one in load_stages(file).values()] == [False, True]
+
+
+def test_stages_share_the_model_and_the_split(write):
+    file = write(
+        'data = {kind = "table", file = "rows.csv", group = "person"}\n'
+        'stage = [{name = "one"}, {name = "two", privacy.epsilon = 3, data.partition = "groups"}]'
+    )
+    one, two = load_stages(file).values()
+    assert one.model == two.model
+    assert one.data.test_by == two.data.test_by == "groups"
+
+
+@pytest.mark.parametrize(
+    ("written", "further"),
+    [
+        (TABLE, {"privacy.epsilon": 3}),
+        ({OPTIMISER: "adamw"}, {OPTIMISER: "sgd"}),
+        ({"codec.kind": "top_k"}, {"codec.share": 0.01}),
+        ({"codec.kind": "top_k"}, {"codec.kind": "float32"}),
+    ],
+)
+def test_settings_add_to_an_object_as_to_its_file(written, further):
+    loaded = hearsay.load_experiment(written)
+    assert hearsay.load_experiment(loaded, further) == hearsay.load_experiment(written, further)
+
+
+def test_run_keeps_the_split_of_its_first_model(tmp_path):
+    earlier = hearsay.load_experiment(MLP | {"data.group": "person", "data.test_by": "samples"})
+    (tmp_path / "experiment.toml").write_text(dump(earlier))
+    later = hearsay.load_experiment(MLP | {"data.group": "person", "model.start_from": tmp_path})
+    assert (later.data.test_by, for_earlier_model(later)) == ("groups", earlier.data)
 
 
 def test_sweep_says_that_its_points_differ_in_a_choice(write):

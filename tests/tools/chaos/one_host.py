@@ -4,6 +4,7 @@ Most runs also get a SIGKILL of the coordinator, or of everything, after which `
 """
 
 import os
+import re
 import subprocess
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -140,8 +141,8 @@ class OneHostPlan:
         table = {"runtime": runtime, "log": {"roll_bytes": 100_000}, "fault": self.faults}
         chosen = (METHODS | CHANGING | SERVERS)[self.method]
         method = {section: dict(settings) for section, settings in chosen.items()}
-        method.setdefault("radio", {})["tx_power_dbm"] = 0
-        text = SMALL.replace("[radio]\ntx_power_dbm = 0\n", "")
+        method.setdefault("radio", {}).update(tx_power_dbm=0, grid="continuous")
+        text = re.sub(r"\[radio\]\n[^[]*", "", SMALL)
         text = text.replace("devices = 4\nrounds = 6", f"devices = {self.devices}\nrounds = {ROUNDS}")
         if "codec" in method:  # a block of two bits needs a larger packet
             text = text.replace("[codec]\npacket_bytes = 64\n", "")
