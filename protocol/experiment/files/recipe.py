@@ -110,6 +110,8 @@ class Recipe:
             return self
         # The name of a method only suggests its tunable values.
         taken = dict(settings_in(experiment.model_dump(exclude_unset=True))).keys() - methods.TUNABLE
+        if experiment.model.kind == "tabular":  # one of its settings implies it, but does not name it
+            taken.discard("model.kind")
         found = choose(experiment, lambda key: key not in taken and self._is_open(key), of_stages)
         if not found:
             return self

@@ -13,7 +13,7 @@ from protocol.experiment.checks.compression import check_mixing_step, good_mixin
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, Value
 from protocol.experiment.files.inactive import flat, inactive, nested
-from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE, TABULAR_WITH_SGD
+from protocol.experiment.files.recipe_parts import TABULAR_WITH_SGD
 from protocol.stored.formats.settings import Release
 
 FIRST_WITH_RULES = Release(0, 11)
@@ -85,7 +85,7 @@ def _suits_adamw(experiment: Experiment, draft: Draft) -> bool:
         return False
     if training.momentum or experiment.model.damp_gradients:  # both are for SGD
         return False
-    return draft.is_open(RATE) or ("model.kind" in draft.chosen and training.learning_rate <= MAX_ADAMW_RATE)
+    return draft.is_open(RATE) or "model.kind" in draft.chosen
 
 
 def _adapts_tabular_to_sgd(experiment: Experiment, draft: Draft) -> bool:
@@ -123,6 +123,7 @@ def _can_validate(experiment: Experiment) -> bool:
 
 
 RULES = (
+    Rule("`data.label` is set", lambda e, _: e.data.label, {"data.kind": "table"}),
     Rule(
         "one of these three is set",
         lambda e, _: e.data.kind == "quadratic" or e.model.kind == "vector" or e.task.kind == "quadratic",
@@ -160,8 +161,8 @@ RULES = (
         {"training.local_epochs": 1},
     ),
     Rule(
-        "the model is `tabular`, `vit`, `deepseek` or `pretrained`, and no momentum or learning rate is set; "
-        f"beside a model from this table, the rate may be up to {MAX_ADAMW_RATE}",
+        "the model is `tabular`, `vit`, `deepseek` or `pretrained`, without momentum, and the model or the "
+        "learning rate is not set",
         _suits_adamw,
         {"training.optimiser": "adamw"},
     ),
