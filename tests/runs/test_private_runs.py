@@ -68,7 +68,8 @@ def test_seeded_noise_is_a_warning_and_a_mark(whole_run):
 
 def test_plan_counts_only_steps_within_the_budget():
     file = ROOT / "experiments/private.toml"
-    limited, free = (make_plan(load(file, settings)) for settings in ((), ("privacy.max_epsilon=inf",)))
+    costly = ["device.cycles_per_sample=2e6"]  # so that the steps decide the energy
+    limited, free = (make_plan(load(file, [*costly, *more])) for more in ((), ("privacy.max_epsilon=inf",)))
     assert 3.9 < limited.epsilon <= 4 < free.epsilon
     assert limited.run.joules < 0.95 * free.run.joules
     assert [any("max_epsilon = 4 ends" in line for line in one.warnings) for one in (limited, free)] == [

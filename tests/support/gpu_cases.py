@@ -32,7 +32,9 @@ CASES = {
     "scaled labels": "data.kind=table data.file=iris.csv data.label=sepal_length model.kind=tabular "
     "task.kind=regression validation.fraction=0.2 validation.verdict=true transport.kind=nccl",
     "scaled mlp": "data.kind=table data.file=iris.csv data.label=sepal_length model.kind=mlp "
-    "task.kind=regression model.scale_labels=true",
+    "task.kind=regression",
+    "unscaled mlp": "data.kind=table data.file=iris.csv data.label=sepal_length model.kind=mlp "
+    "task.kind=regression model.scale_labels=false training.learning_rate=0.01",
     "custom components": "devices=3 data.kind=parts:items model.kind=parts:model task.kind=parts:Counting "
     'model.local=["0.bias"] training.optimiser=optimiser:SignSGD aggregation.rule=mixing_rule:trimmed_mean '
     "aggregation.correction=correction:OuterMomentum codec.kind=compressor:Companded "

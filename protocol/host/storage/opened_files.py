@@ -16,6 +16,7 @@ from typing import Any, TypeAlias
 
 from protocol.host.bundled import PACKAGES
 from protocol.host.storage.run_files import PARTIAL
+from protocol.host.system import KERNEL_FOLDERS
 
 JOURNAL = ".opened"
 """The file in an unfinished point to which its devices append what they open."""
@@ -33,7 +34,7 @@ class FileWatch:
 
     def __init__(self, project: Path, run_dir: Path, report: Callable[[Opening], None]) -> None:
         self._inside = prefixes(project)
-        self._ignored = prefixes(run_dir, "/proc", "/sys", *_INSTALLED)
+        self._ignored = prefixes(run_dir, *KERNEL_FOLDERS, *_INSTALLED)
         self._report = report
         self._seen: set[tuple[str, bool]] = set()
 

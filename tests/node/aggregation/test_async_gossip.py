@@ -48,7 +48,7 @@ NOTHING_LOST_DB = 60.0
 def stale(radio, staleness_rounds, **changes):
     """Return an experiment in which a sample takes a second."""
     experiment = experiment_of(radio, staleness_rounds=staleness_rounds, **changes)
-    return experiment.model_copy(update={"device": Hardware(cycles_per_sample=1e9)})
+    return experiment.model_copy(update={"device": Hardware(cycles_per_sample=1e9, tx_circuit_power_w=0)})
 
 
 @dataclass

@@ -217,7 +217,10 @@ def test_unequal_steps_weigh_the_losses(tmp_path):
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        (["codec.kind=top_k"], "aggregation.step = 1: diverges above 0.6 .* set it to 0.2"),
+        (
+            ["codec.kind=top_k", "aggregation.step=1"],
+            "aggregation.step = 1: diverges above 0.6 .* set it to 0.2",
+        ),
         (["codec.kind=rotated", "aggregation.kind=ring"], "rotated: needs .* aggregation.kind = ring"),
         (["codec.kind=rotated", "codec.parameters=turns"], "rotated: needs the same parameters"),
         (["codec.kind=rotated", *LOSSY, "radio.symmetric=false"], "rotated: needs acknowledgements"),
