@@ -150,7 +150,7 @@ def test_a_clear_radio_weighs_the_clients_of_each_round(radio, station):
 )
 def test_an_optimiser_starts_anew_in_each_round(optimiser, first_step):
     """With one step per round, it acts like the stateless optimiser that has the same first step."""
-    settings = (*IDEAL, "training.local_steps=1", "model.hidden=[]")
+    settings = (*IDEAL, "training.local_steps=1", "model.hidden=[]", "training.learning_rate=0.1")
     ours, stateless = (rehearse(standing_in(*settings, one)) for one in (optimiser, first_step))
     np.testing.assert_allclose(ours.parameters[GLOBAL_MODEL], stateless.parameters[GLOBAL_MODEL], atol=1e-4)
 

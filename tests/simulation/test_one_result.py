@@ -89,6 +89,7 @@ def last_point(folder, y):
 @pytest.mark.parametrize(
     "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.release) for seed in range(6, 60))]
 )
+@pytest.mark.filterwarnings("ignore:devices did not learn together")  # as when budgets part them
 def test_all_results_are_those_of_the_summary(seed, tmp_path):
     plan = draw(seed)
     with (LoggingScripts if plan.has_scripts else Local).run(plan) as fleet:

@@ -121,7 +121,7 @@ def test_a_run_that_starts_again_stays_within_the_policy(hospitals, monkeypatch,
 def test_a_policy_admits_what_the_seed_lets_a_site_spend(hospitals):
     hospitals.set_policy(max_epsilon=2.9)
     sampled = {"method": "fedavg", "rounds": 8, "aggregation": {"participation": 0.5}}
-    fleet = hospitals.run(**sampled, **private(epsilon=3))
+    fleet = hospitals.run(**sampled, **private(epsilon=3, noise_for="all_rounds"))
     assert 0 < fleet.summary.epsilon <= 2.9
     everyone = hospitals.run("everyone", method="fedavg", rounds=8, **private(epsilon=3))
     assert everyone.exit_codes == [5, 5]

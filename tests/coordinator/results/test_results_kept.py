@@ -26,7 +26,7 @@ def test_finished_point_is_kept(tmp_path):
     def fail(*_):
         raise RunError("no such file")
 
-    result = runner._run_whole(point, SimpleNamespace(run=fail), 0, None, Interrupt(), tidies=True)
+    result = runner._run_whole(point, tmp_path, SimpleNamespace(run=fail), 0, None, Interrupt(), tidies=True)
     assert result == runner.Result(None, "no such file")
     assert (point.folder / EXPERIMENT).read_text() == "devices = 3"
 

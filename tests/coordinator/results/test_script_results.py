@@ -162,7 +162,9 @@ def test_a_training_metric_is_the_score_only_if_the_script_has_named_it(named, n
 
 def test_a_plan_for_a_script_has_the_costs_of_built_in_devices_of_its_size(planned, small):
     built_in = planned("training.local_steps=2", "training.batch_size=4")
-    table = hearsay.load_experiment(small).model_dump(include={"devices", "seed", "graph", "radio", "codec"})
+    table = hearsay.load_experiment(small).model_dump(
+        include={"devices", "seed", "graph", "radio", "codec", "device"}
+    )
     plan = hearsay.plan(
         table | {"training": {"local_steps": 2, "batch_size": 4}},
         parameters=built_in.num_parameters,

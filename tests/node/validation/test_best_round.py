@@ -136,6 +136,7 @@ def test_no_group_is_both_trained_and_validated(tmp_path, partition):
     person = np.arange(300) % 30
     pd.DataFrame({"x": person, "person": person, "label": person % 2}).to_csv(tmp_path / "t.csv", index=False)
     data = ["kind=table", f"file={tmp_path}/t.csv", "group=person", f"partition={partition}", "max_samples=0"]
+    data.append("test_by=samples")  # so that all 30 persons are left
     experiment = overfitting(*(f"data.{one}" for one in data))
     schema = open_all(experiment, "classes")[1]
     shares = [open_data(experiment, "classes", device).share(schema) for device in range(3)]

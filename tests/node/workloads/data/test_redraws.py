@@ -153,5 +153,5 @@ def test_group_that_is_always_too_small_is_refused(grouped):
 def test_validation_groups_are_drawn_again(grouped):
     # Some devices have only rows of the large group.
     settings = ("devices=10", "data.min_samples_per_device=1", "validation.fraction=0.3")
-    experiment = grouped([60, 3, 3], *settings)
+    experiment = grouped([60, 3, 3], *settings, "data.test_by=samples")
     assert {len(shares(experiment, seed)[2]) for seed in SEEDS} == {0, 1}
