@@ -63,9 +63,7 @@ def test_scores_equal_those_of_scikit_learn(file):
             "macro_f1": metrics.f1_score(true, predicted, average="macro"),
             "test_loss": metrics.log_loss(true, probabilities),
         }
-        assert {name: found[name] for name in expected} == pytest.approx(expected, rel=1e-5)  # float32
-    for found, true, predicted in zip(summary.metrics_per_device, labels, each, strict=True):
-        assert found["r2"] == pytest.approx(metrics.r2_score(true, predicted), abs=1e-5)
+        assert found == pytest.approx(expected, rel=1e-5)  # float32
     Console(file=(text := io.StringIO())).print(site_table(summary))
     assert f"2│42│{summary.metrics_per_device[2]['accuracy']:.4f}" in text.getvalue().replace(" ", "")
 
@@ -100,7 +98,9 @@ def test_regression_errors_equal_those_of_scikit_learn(regression):
             "rmse": metrics.root_mean_squared_error(true, predicted),
             "mae": metrics.mean_absolute_error(true, predicted),
         }
-        assert found == pytest.approx(expected, rel=1e-5)  # float32
+        assert {name: found[name] for name in expected} == pytest.approx(expected, rel=1e-5)  # float32
+    for found, true, predicted in zip(summary.metrics_per_device, labels, each, strict=True):
+        assert found["r2"] == pytest.approx(metrics.r2_score(true, predicted), abs=1e-5)
     assert summary.score_mean == summary.metrics_mean["rmse"]
 
 

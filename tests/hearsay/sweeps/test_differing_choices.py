@@ -17,6 +17,7 @@ from hearsay.sweeps.points.request import Request
 from protocol.experiment.files.toml_file import load
 
 CORRECTION, STEP = "aggregation.correction", "aggregation.correction_step"
+RATE = "training.learning_rate = 0.01"
 
 
 def compared(file, axes, overrides=()):
@@ -35,7 +36,12 @@ def remedy(warning):
         ("", "radio.symmetric=true,false", CORRECTION, ["exact_diffusion", "none"]),
         ("", "training.warmup_steps=5,0", CORRECTION, ["none", "exact_diffusion"]),
         ("", "aggregation.kind=gossip,tree,none", CORRECTION, ["exact_diffusion", "none", None]),
-        ('method = "two_bits"', "training.optimiser=sgd,adamw", CORRECTION, ["exact_diffusion", "none"]),
+        (
+            f'method = "two_bits"\n{RATE}',
+            "training.optimiser=sgd,adamw",
+            CORRECTION,
+            ["exact_diffusion", "none"],
+        ),
         ('graph.kind = "in_range"', "codec.kind=float32,rotated", "radio.cast", ["broadcast", "unicast"]),
         ('graph.kind = "in_range"', "method=dpsgd,two_bits", "radio.cast", ["broadcast", "unicast"]),
         ('method = "two_bits"', "graph.kind=ring,in_range", "radio.cast", ["broadcast", "unicast"]),
@@ -75,7 +81,7 @@ def test_intended_differences_get_no_warning(write, text, axes, shown):
 
 def test_remedy_spares_runs_that_have_another_value_on_purpose(write):
     axes = "aggregation.correction=auto,outer training.optimiser=sgd,adamw"
-    [warning] = find_differences(compared(write(""), axes)).warnings
+    [warning] = find_differences(compared(write(RATE), axes)).warnings
     assert warning.endswith(f"run these separately, and add --set {CORRECTION}=none")
 
 
