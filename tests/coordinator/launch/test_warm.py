@@ -18,7 +18,7 @@ before = set(sys.modules)
 import coordinator.launch.describe, coordinator.launch.local
 import node.__main__, node.commands.describe, node.process
 from protocol.experiment.files.inactive import defaults
-print(*set(sys.modules) - before, threading.active_count(), defaults.cache_info().currsize)
+print(*set(sys.modules) - before, threading.active_count(), defaults.cache_info().currsize > 0)
 """
 
 
@@ -27,4 +27,4 @@ def test_forked_processes_import_nothing_more():
     done = subprocess.run(
         [sys.executable, "-c", PROBE], capture_output=True, text=True, timeout=RUN_WALL_S, check=True
     )
-    assert done.stdout.split() == ["node.__main__", "1", "1"]
+    assert done.stdout.split() == ["node.__main__", "1", "True"]

@@ -35,7 +35,6 @@ from hearsay.papers.comparisons.r1.arms import (
 from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels
 from hearsay.papers.verdicts import LEAST_GAIN, Case, Verdict, judge
 from hearsay.settings import Settings
-from protocol.experiment.cycles import with_flops
 
 EQUAL_COMPUTING = {
     "written steps": ((BASE, COLD), (SHORT,)),
@@ -76,11 +75,13 @@ def gflop(measured: Measured, run: Run) -> float | None:
     """Return the operations of a stage on all devices [GFLOP], with those of drawing completions."""
     experiment, summary = run.experiment, run.summary
     flops_per_sample = run.history.started.flops_per_sample
-    device = with_flops(experiment, flops_per_sample).device
-    assert isinstance(device.cycles_per_sample, float)
+    device = experiment.device
+    is_counted = device.cycles_per_sample == "auto"
+    cycles_per_sample = flops_per_sample / device.flops_per_cycle if is_counted else device.cycles_per_sample
+    assert isinstance(cycles_per_sample, float)
     assert isinstance(device.cpu_hz, float)
     assert summary.compute_air_s is not None
-    samples = summary.devices * summary.compute_air_s * device.cpu_hz / device.cycles_per_sample
+    samples = summary.devices * summary.compute_air_s * device.cpu_hz / cycles_per_sample
     flops = samples * flops_per_sample
     if run.arm == DISTILLED:  # the teacher completes each problem once, before the run counts anything
         if (teacher := measured.of(COLD_GRPO).get(run.seed)) is None:
