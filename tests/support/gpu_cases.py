@@ -13,7 +13,7 @@ ROUNDS = 2
 COMMON = f"""\
 devices = 2
 rounds = {ROUNDS}
-training = {{ local_steps = 2, batch_size = 4 }}
+training = {{ local_steps = 2, batch_size = 4, learning_rate = 0.1 }}  # SGD, since AdamW amplifies rounding
 """
 FEW = "data.max_samples=32 data.max_test_samples=4"
 TEXT = f"{FEW} data.context=16 model.kind=deepseek task.kind=language"
@@ -42,7 +42,7 @@ CASES = {
     "attacked": f"{VECTORS} devices=4 graph.kind=complete aggregation.rule=median codec.packet_bytes=64 "
     'radio.tx_power_dbm=-5 attack=[{kind="alie",devices=[0]},{kind="label_flip",devices=[1]}]',
     "tree": "devices=3 data.kind=leaf data.file=leaf.json model.kind=mlp model.norm=none codec.kind=fp8 "
-    "aggregation.kind=tree aggregation.epoch_rounds=1 training.device_weights=samples",
+    "data.partition=iid aggregation.kind=tree aggregation.epoch_rounds=1 training.device_weights=samples",
     "compressed tree": "devices=3 data.kind=parts:items model.kind=parts:model method=diloco "
     "codec.kind=rotated aggregation.epoch_rounds=1",
     "secure sums": f"{VECTORS} devices=3 aggregation.secure=true radio.kind=ideal runtime.site_files=local",
