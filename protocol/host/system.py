@@ -26,7 +26,7 @@ from protocol.host.storage.files import lock
 from protocol.host.threads import start_thread
 
 KERNEL_FOLDERS = ("/proc", "/sys")
-"""Their files show the state of the host, and are nobody's data."""
+"""Virtual file systems of the kernel, whose files are never inputs of a run."""
 LOOK_WALL_S = 0.2
 """Time between two looks at a process whose end the system does not report."""
 PROC = Path("/proc")

@@ -41,7 +41,7 @@ def _is_image_file(one: Item) -> bool:
 
 
 def _image_of(item: Item) -> Item:
-    """Return the image of an item that may also have a label."""
+    """Return the image of a data set's item, which is an image or a tuple that begins with one."""
     if isinstance(item, Mapping):
         return next(filter(is_pil_image, item.values()), item)
     return item[0] if isinstance(item, tuple | list) and len(item) == 2 else item

@@ -23,7 +23,7 @@ MIN_GROUPS = 5
 VALIDATION_FRACTION = 0.15
 FINAL_ROUNDS = 10
 DELAYED_MOMENTUM = 0.7
-"""A higher outer momentum amplifies the delay of an overlapped exchange."""
+"""The outer momentum with `aggregation.overlap_steps`. A higher one amplifies the delay of the exchange."""
 RATE = "training.learning_rate"
 _QUADRATIC: Table = {"data.kind": "quadratic", "model.kind": "vector", "task.kind": "quadratic"}
 
@@ -54,7 +54,7 @@ class Draft:
 
     @property
     def has_chosen_tabular(self) -> bool:
-        """Whether a rule has chosen the model for tables, which comes with its training."""
+        """Whether a rule has set `model.kind` to `tabular`. Later rules then choose its training settings."""
         return self.chosen.get("model.kind") == "tabular"
 
 

@@ -19,7 +19,7 @@ from protocol.host.storage.run_files import PARTIAL
 from protocol.host.system import KERNEL_FOLDERS
 
 JOURNAL = ".opened"
-"""The file in an unfinished point to which its devices append what they open."""
+"""The file, in the folder of a study's unfinished run, that lists the files which its devices have opened."""
 WRITTEN = -1
 Opening: TypeAlias = tuple[str, int]
 """The absolute path of a file, and its modification time in nanoseconds when it was read, or WRITTEN."""
