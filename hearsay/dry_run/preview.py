@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from node.site.gate import check_experiment
+from node.site.admission import Admission
 from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.statistics import (
     check_dictionary,
@@ -19,11 +19,9 @@ from protocol.data.schema import DataSummary
 from protocol.data.stored import as_decoded, with_dictionary
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.custom_options import loaded_components
 from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.site_policy.checks import (
     code_files,
-    files_of_site,
     restricted_features,
     with_allowed_columns,
 )
@@ -40,6 +38,8 @@ class Preview:
     """With the paths of this host."""
     policy: SitePolicy | None
     has_coordinator: bool
+    has_default_terms: bool
+    """As in `Gate`."""
     files: dict[str, Path]
     code: list[Path]
     data: DeviceData | None = None
@@ -59,12 +59,14 @@ class Preview:
         experiment = with_parts_in(
             welcome.experiment, Path.cwd(), device, welcome.written_paths, has_coordinator=has_coordinator
         )
+        admission = Admission.of(policy, welcome, experiment, folder, has_coordinator=has_coordinator)
+        admission.check()
         if policy:
-            check_experiment(policy, welcome, experiment, folder, has_coordinator=has_coordinator)
             experiment = with_allowed_columns(policy, experiment)
-        files = files_of_site(experiment, device, has_coordinator=has_coordinator)
-        code = code_files(loaded_components(experiment, has_coordinator=has_coordinator))
-        preview = cls(welcome, experiment, policy, has_coordinator, files, code)
+        code = code_files(admission.components)
+        preview = cls(
+            welcome, experiment, policy, has_coordinator, admission.has_default_terms, admission.files, code
+        )
         needs_code = is_custom(experiment.data.kind) or is_custom(experiment.task.kind)
         if experiment.has_script:
             preview.why_unread = "A script reads what it likes. Hearsay sends no statistics of its data."

@@ -6,7 +6,8 @@ from math import inf, sqrt
 
 from hearsay.dry_run.policy_draft import MIN_COUNT
 from hearsay.dry_run.preview import Preview
-from node.site.gate import MIN_TEST_ROWS, cautions
+from node.site.admission import cautions
+from node.site.gate import MIN_TEST_ROWS
 from node.site.statistics import has_own_dictionary_table
 from protocol.data.columns import ColumnCounts
 from protocol.data.epsilon_caveats import epsilon_caveats

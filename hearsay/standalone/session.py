@@ -16,7 +16,8 @@ from node.connecting import Session
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import SiteFolder
 from node.host.site_lock import serving_run
-from node.site.gate import Gate, check_experiment
+from node.site.admission import Admission
+from node.site.gate import Gate
 from node.transport.zmq import create_context
 from protocol.data.schema import Schema
 from protocol.data.stored import StoredData, read_schema
@@ -78,8 +79,9 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
         relay=setup.relay,
         written_paths={key: str(file) for key, file in files_read(experiment).items()},  # those of this host
     )
-    if policy := setup.place.policy:  # planning reads files, and imports a custom graph
-        check_experiment(policy, welcome, experiment, setup.place.folder, has_coordinator=False)
+    policy = setup.place.policy
+    if policy or setup.place.is_site:  # planning reads files, and imports a custom graph
+        Admission.of(policy, welcome, experiment, setup.place.folder, has_coordinator=False).check()
     planner = StartPlanner.of(experiment, device)
     site = SiteFolder.create(welcome, setup.place.folder)
     folder = site.path.absolute()

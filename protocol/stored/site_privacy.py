@@ -67,7 +67,7 @@ def privacy_of_runs(folder: Path) -> dict[str, RunPrivacy]:
     """
     runs: dict[str, RunPrivacy] = {}
     for record in sorted((folder / DISCLOSURES).glob("*-device-*")):
-        if _has_started(record) and (run := _begin(record / RECORD_SETTINGS)):
+        if has_started(record) and (run := _begin(record / RECORD_SETTINGS)):
             runs[record.name] = run
             # An evaluation with the ID of a private run replaces its settings, but not what it has spent.
             if run.settings.is_on or run.is_evaluation:
@@ -100,10 +100,11 @@ def privacy_status(folder: Path) -> PrivacyStatus | None:
     )
 
 
-def _has_started(record: Path) -> bool:
+def has_started(record: Path) -> bool:
+    """Return whether a record shows that its run has begun to train; raises BadInput."""
     try:
         return b'"event":"started"' in (record / RECORD_EVENTS).read_bytes()
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return False
     except OSError as error:
         raise BadInput(f"{record / RECORD_EVENTS}: cannot be read ({error.strerror})") from error

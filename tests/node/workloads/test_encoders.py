@@ -15,7 +15,7 @@ import hearsay
 from hearsay.cli.init.table import table_experiment
 from node.commands.describe import describe
 from node.learning.model.model_file import save_model
-from node.site.gate import cautions
+from node.site.admission import cautions
 from node.site.statistics import describe_statistics, released_summary
 from node.workloads.data.datasets import forget_data, open_all
 from node.workloads.encoders import hashing, signal

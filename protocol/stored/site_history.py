@@ -1,0 +1,47 @@
+"""What a site folder's own records say about the runs that the site has begun."""
+
+from pathlib import Path
+
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.inactive import defaults, inactive
+from protocol.experiment.files.toml_file import dump, files_read
+from protocol.experiment.files.toml_text import dotted_items
+from protocol.host.storage.files import read_stored
+from protocol.host.storage.run_files import EXPERIMENT
+from protocol.stored.formats.settings import RELEASE, Release
+from protocol.stored.reading import StoredSettings
+from protocol.stored.site import DISCLOSURES, RECORD_SETTINGS, Site, read_site
+from protocol.stored.site_privacy import has_started
+
+_DISCLOSING = ("data.", "model.local", "task.kind", "privacy.", "attack", "fault", "runtime.site_files")
+"""The beginnings of the settings that decide what a site reads and sends."""
+_REMEDY = "restore it, since the terms of that run are unknown without it"
+
+
+def release_that_began(folder: Path, site: Site, here: Experiment) -> Release:
+    """Return the release under which a site began a run, and today's for a new run; raises BadInput.
+
+    The coordinator chooses the ID. A known ID with other data or protections therefore counts as a new run.
+    """
+    record = folder / DISCLOSURES / site.folder_name
+    if has_started(record):
+        begun = _read_settings(record / RECORD_SETTINGS)
+    else:  # releases before 0.6 kept no record
+        begun = _read_settings(folder / EXPERIMENT) if read_site(folder) == site else None
+    return begun.release if begun and _discloses_the_same(begun, here) else RELEASE
+
+
+def _read_settings(file: Path) -> StoredSettings | None:
+    return read_stored(file, lambda content: StoredSettings.parse(content.decode()), _REMEDY)
+
+
+def _discloses_the_same(begun: StoredSettings, here: Experiment) -> bool:
+    """Return whether a run has the data and protections of stored settings. Its files may have moved."""
+    offered = dict(dotted_items(StoredSettings.parse(dump(here)).table))
+    files = files_read(here)
+    for key, before in dotted_items(begun.table):
+        if key.startswith(_DISCLOSING) and key in defaults() and key in offered and not inactive(here, key):
+            has_moved = key in files and Path(str(before)).name == Path(str(offered[key])).name
+            if before != offered[key] and not has_moved:
+                return False
+    return True
