@@ -106,9 +106,9 @@ def peak_bytes(folder: Path) -> int:
     """Return the most resident memory of a server that has read a whole log, and given out all of it."""
     with _served(folder) as (url, server):
         begun_s = monotonic()
-        rounds = json.loads(_get(f"{url}api/run?run=."))["rounds"]
+        rounds = json.loads(_get(_route(url, "api/run")))["rounds"]
         wall_s = monotonic() - begun_s
-        _get(f"{url}api/frames?run=.")
+        _get(_route(url, "api/frames"))
         status = Path(f"/proc/{server.pid}/status")  # only Linux tells the peak of another process
         peak = int(status.read_text().split("VmHWM:")[1].split()[0]) * 1024 if status.exists() else 0
         peak = max(peak, psutil.Process(server.pid).memory_info().rss)
@@ -138,7 +138,7 @@ def beside_a_run(browser: Browser, folder: Path, num_devices: int, repeats: int,
             for _repeat in range(repeats):
                 _watch(lines, SETTLE_WALL_S)
                 alone_s = _round_wall_s(_watch(lines, wall_s))
-                with _discarding(f"{url}api/events?run=."):
+                with _discarding(_route(url, "api/events")):
                     _watch(lines, SETTLE_WALL_S)
                     of_server.append(_round_wall_s(_watch(lines, wall_s)) / alone_s)
                 with browser.new_page() as page:
@@ -203,6 +203,11 @@ def _open(page: Page, url: str) -> None:
     page.add_init_script(NOTE_PICTURE)
     page.goto(url, wait_until="commit")
     page.wait_for_function("() => window.drawnMs && document.querySelector('#chart-loss .js-line')")
+
+
+def _route(url: str, path: str) -> str:
+    """Return the URL of a route for the served run, with the token of the printed address."""
+    return url.replace("?", f"{path}?run=.&")
 
 
 def _get(url: str) -> bytes:

@@ -23,7 +23,7 @@ from protocol.components.loader import call, check_options, explain_custom_error
 from protocol.components.objects import LENT, PYTHON, read_header, snapshots
 from protocol.experiment.files.toml_file import is_same, with_values
 from tests.support import ROOT
-from tests.support.pages import get_json
+from tests.support.pages import below, get_json
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
 
 SECRET = b"confidential"
@@ -514,7 +514,7 @@ run.experiment, run.rounds, run.plot(), hearsay.load_sweep("sweep").table
     server = commands.python("from hearsay.cli.app import app; app()", "serve", tmp_path, "--port", "0")
     try:
         url = server.stdout.readline().split()[-1]
-        assert all(get_json(f"{url}api/{route}?run=run") for route in ("runs", "run", "frames"))
+        assert all(get_json(below(url, f"api/{route}?run=run")) for route in ("runs", "run", "frames"))
     finally:
         end_session(server)
     assert not (tmp_path / "mark").exists()

@@ -87,6 +87,18 @@ def test_page_of_a_run(browser, serve, whole_run):
         assert_forgets_frames_that_a_resume_replaces(page)
 
 
+def test_token_leaves_the_address_bar_and_a_reload_works_below_a_prefix(browser, serve, tmp_path):
+    write_run(tmp_path, [STARTED, *rounds_of([0])], name="ward")
+    root, token = serve(tmp_path)[0].split("?")
+    with open_page(browser, f"{root}user/ann/?{token}") as page:
+        shown(page, "#name", "ward")
+        assert page.url.partition("#")[0] == f"{root}user/ann/"
+        [cookie] = [one for one in browser.cookies() if token.endswith(one["value"])]
+        assert cookie["path"] == "/user/ann"
+        page.reload()
+        assert shown(page, "#name", "ward") == "ward"
+
+
 def test_curves_show_before_the_chart_library(browser, serve, whole_run):
     held = []
     browser.route("**/plotly.min.js", lambda route: held.append(route), times=1)

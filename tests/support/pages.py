@@ -23,6 +23,12 @@ PATIENT_SERVER = (
 """The `hearsay` command, whose server waits at its end for as long as a test may take."""
 
 
+def below(url, path):
+    """Return the URL of a path below the printed address of a dashboard, with its token."""
+    root, _, token = url.partition("?")
+    return f"{root}{path}{'&' if '?' in path else '?'}{token}"
+
+
 def get_json(url):
     with urlopen(url, timeout=RUN_WALL_S) as answer:  # noqa: S310
         return json.load(answer)

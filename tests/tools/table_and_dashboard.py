@@ -54,10 +54,10 @@ def check_dashboard():
     """Check that the server delivers the page, its chart library, a run, and the stream of events."""
     command = [Path(sys.executable).with_name("hearsay"), "serve", "tables", "--port", "0", "--attached"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
-        url = re.search(r"http://127\.0\.0\.1:\d+", server.stdout.readline())[0]
+        url, token = re.search(r"(http://127\.0\.0\.1:\d+)/\?(token=\S+)", server.stdout.readline()).groups()
 
         def get(path):
-            return urlopen(f"{url}/{path}", timeout=WAIT_WALL_S)  # noqa: S310
+            return urlopen(f"{url}/{path}{'&' if '?' in path else '?'}{token}", timeout=WAIT_WALL_S)  # noqa: S310
 
         assert b"<html" in get("").read()
         assert b"Plotly" in get("static/plotly.min.js").read()

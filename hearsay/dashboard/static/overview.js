@@ -8,7 +8,7 @@ const CONNECTION = {
   open: "",
   lost:
     "The connection to the server is lost. The dashboard shows the last data received and is reconnecting.",
-  refused: "The server refused the connection. Open the URL that hearsay serve printed.",
+  refused: "The server refused the connection. Each server has a new token: open the URL that it printed.",
   ended: "The server has stopped. The dashboard shows the last data received.",
 };
 const SILENT =

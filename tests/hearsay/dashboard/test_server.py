@@ -1,24 +1,19 @@
 """`hearsay serve` and `--live` as processes: who is answered, what is sent, and how they end."""
 
-import asyncio
 import json
 import signal
-import socket
 from contextlib import closing
 from http.client import HTTPConnection
-from urllib.error import HTTPError
 from urllib.parse import urlsplit
-from urllib.request import Request, urlopen
+from urllib.request import urlopen
 
 import psutil
 import pytest
-from starlette.responses import Response
 
-from hearsay.dashboard.serving.address import Address, listen
-from hearsay.dashboard.serving.guard import Guard
+from hearsay.dashboard.serving.address import listen
 from protocol.errors import EXIT_BAD_INPUT
 from tests.support.logs import STARTED
-from tests.support.pages import PATIENT_SERVER, get_json, rounds_of, server_events, write_run
+from tests.support.pages import PATIENT_SERVER, below, get_json, rounds_of, server_events, write_run
 from tests.support.runs import RUN_WALL_S, alive, end_session, wait_until
 
 pytestmark = pytest.mark.processes
@@ -39,6 +34,8 @@ def serve(commands):
 
 
 def ask(url, path, method="GET", **headers):
+    """Return the answer to a request; unless it names a cookie, it has one with the token of the URL."""
+    headers.setdefault("Cookie", urlsplit(url).query)
     with closing(HTTPConnection(urlsplit(url).netloc, timeout=RUN_WALL_S)) as connection:
         connection.request(method, path, headers=headers)
         answer = connection.getresponse()
@@ -47,7 +44,7 @@ def ask(url, path, method="GET", **headers):
 
 
 def open_events(url, query):
-    return urlopen(f"{url}api/events?{query}", timeout=RUN_WALL_S)  # noqa: S310
+    return urlopen(below(url, f"api/events?{query}"), timeout=RUN_WALL_S)  # noqa: S310
 
 
 @pytest.mark.long
@@ -59,7 +56,7 @@ def test_frames_are_served_until_a_dashboard_confirms_the_end(tmp_path, serve):
         next(events)
         server.send_signal(signal.SIGINT)
         assert any(name == "end" for name, _ in events)
-        assert len(get_json(f"{url}api/frames?run=.")) == 1
+        assert len(get_json(below(url, "api/frames?run=."))) == 1
     assert server.wait(RUN_WALL_S) == 0
 
 
@@ -69,13 +66,11 @@ def test_server(tmp_path, serve):
     write_run(tmp_path / "beside", [STARTED])
     server, url = serve(served, "--port", "0")
     assert urlsplit(url).hostname == "127.0.0.1"
-    assert "script-src 'self';" in ask(url, "/").getheader("Content-Security-Policy")
-    for host, status in {"localhost:1": 200, "[::1]": 200, "a.test": 403, "127.0.0.1.a.test:80": 403}.items():
-        assert ask(url, "/api/runs", Host=host).status == status
+    assert "script-src 'self' 'sha256-" in ask(url, "/").getheader("Content-Security-Policy")
     assert ask(url, "/api/runs", "POST").status == 405
     for path in ("/api/run?run=../beside", f"/api/frames?run={tmp_path}/beside", "/static/../server.py"):
         assert ask(url, path).status == 404
-    assert [frame["round"] for frame in get_json(f"{url}api/frames?run=a")] == [1]
+    assert [frame["round"] for frame in get_json(below(url, "api/frames?run=a"))] == [1]
 
     with open_events(url, "run=a&run=b") as answer:
         events = server_events(answer)
@@ -90,50 +85,30 @@ def test_server(tmp_path, serve):
     assert (*server.communicate(timeout=RUN_WALL_S), server.returncode) == ("", "", 0)
 
 
-def test_proxy(tmp_path, serve, monkeypatch):
+def test_every_route_needs_the_token(tmp_path, serve):
     write_run(tmp_path / "a", [STARTED])
-    monkeypatch.setenv("HEARSAY_ALLOW_HOST", "https://Hub.test:8000/user/ann/,bücher.test")
     _, url = serve(tmp_path, "--port", "0")
-    for host in ("hub.test", "hub.test:443", "xn--bcher-kva.test", "localhost"):
-        assert ask(url, "/", Host=host).status == 200
-    for path in ("/", "/api/run?run=a", "/static/main.js"):
-        assert ask(url, f"/user/ann/proxy/absolute/8750{path}", Host="hub.test").status == 200
-    with pytest.raises(HTTPError) as refused:
-        urlopen(Request(url, headers={"Host": "hub.test.a.test:80"}), timeout=RUN_WALL_S)  # noqa: S310
-    with refused.value as answer:
-        assert (answer.status, b"--allow-host hub.test.a.test;" in answer.read()) == (403, True)
+    routes = ("/", "/api/runs", "/api/run?run=a", "/api/frames?run=a", "/static/main.js")
+    for route in (*routes, "/api/events?run=a", "/?token=", "/?token=wr%C3%B6ng"):
+        for cookie in ("", "hearsay=", "hearsay=wröng"):
+            refused = ask(url, route, Cookie=cookie)
+            assert (refused.status, refused.getheader("Set-Cookie")) == (403, None)
+
+    cookies = set()
+    for host, prefix in {"localhost:1": "", "localhost:2": "", "hub.test": "/user/ann/proxy/8750"}.items():
+        page = ask(url, f"{prefix}/?{urlsplit(url).query}", Host=host, Cookie="")
+        cookie, *attributes = page.getheader("Set-Cookie").split("; ")
+        assert (page.status, attributes) == (200, ["HttpOnly", "SameSite=Lax"])
+        with_stale = f"{cookie}; {cookie.partition('=')[0]}=of-an-earlier-server"
+        assert {ask(url, prefix + one, Host=host, Cookie=with_stale).status for one in routes} == {200}
+        cookies.add(cookie)
+    assert len(cookies) == 3, "tunnels to several servers must not replace each other's cookies"
 
 
-def test_other_addresses_get_a_token(monkeypatch):
-    """The socket is on loopback, and only tells another address."""
-    monkeypatch.setattr(socket.socket, "getsockname", lambda _: ("192.0.2.1", 80))
+def test_each_server_has_a_new_token():
     with listen("127.0.0.1", 0) as one, listen("127.0.0.1", 0) as other:
-        assert one.url.endswith(f"/?token={one.token}")
+        assert one.url == f"http://127.0.0.1:{one.port}/?token={one.token}"
         assert one.token != other.token
-
-
-@pytest.mark.parametrize(
-    ("path", "query", "cookie", "status"),
-    [
-        ("/", b"", b"", 403),
-        ("/", b"token=wr%C3%B6ng", b"hearsay-80=wrong", 403),
-        ("/", b"token=right", b"", 303),
-        ("/api/runs", b"token=right", b"", 200),
-        ("/api/runs", b"", b"hearsay-80=right", 200),
-    ],
-)
-def test_token(path, query, cookie, status):
-    sent, guard = [], Guard(Response(), Address(None, "lab", 80, "right"))
-
-    async def send(message):
-        sent.append(message)
-
-    headers = [(b"host", b"localhost"), (b"cookie", cookie)]
-    asyncio.run(guard({"type": "http", "path": path, "query_string": query, "headers": headers}, None, send))
-    assert sent[0]["status"] == status
-    assert (b"hearsay-80=right; HttpOnly" in dict(sent[0]["headers"]).get(b"set-cookie", b"")) == (
-        status == 303
-    )
 
 
 def test_default_port_is_the_next_free_one():
@@ -150,7 +125,6 @@ def test_bad_input(shell, small, tmp_path):
             (("serve", tmp_path / "absent"), "no such folder"),
             (("serve", tmp_path / "run", "--port", used.port), "is in use"),
             (("serve", tmp_path / "run", "--port", 65_536), "<= 65535"),
-            (("serve", tmp_path / "run", "--allow-host", "*.test"), "is not a host"),
             (("run", small, "--out", tmp_path / "new", "--live", "--port", used.port), "is in use"),
             (("run", small, "--out", tmp_path / "new", "--port", used.port), "without --live"),
         ):

@@ -1,6 +1,7 @@
 """An unprivileged user follows docs/docker.md in a fresh folder, with only another source of packages."""
 
 import json
+import re
 import shutil
 import subprocess
 from zipfile import ZipFile
@@ -71,7 +72,7 @@ def test_cluster_of_a_checkout(user):
     assert summary["real_traffic"]["links"]
     assert "links between containers: " in output
     assert "between hosts" not in output
-    assert "live dashboard: http://127.0.0.1:" in output
+    assert re.search(r"live dashboard: http://127\.0\.0\.1:\d+/\?token=\S+", output)
     assert last_lines(output)[-2:] == [
         f"run folder: runs/{folder.name}",
         f"report: runs/{folder.name}/report.html",
