@@ -31,7 +31,8 @@ def export(
         Path | None,
         typer.Option(
             metavar="DIR",
-            help="Instead write one run's trained model to this new folder.",
+            help="Instead write one run's trained model to this new folder. This runs the custom code in the "
+            "run folder, so use it only on folders that you trust.",
         ),
     ] = None,
     device: Annotated[
@@ -63,7 +64,7 @@ def export(
 
     Writes three tables: `rounds` (one row per device and round), `devices` (one row per device) and `links`
     (one row per direction of a link). Each begins with the run ID, the swept settings, and other settings
-    that differ between the runs.
+    that differ between the runs. Earlier exports are replaced, but no other files.
 
     Example: hearsay export runs/power --format parquet
     """

@@ -50,6 +50,8 @@ def generate(
     A prompt can be as long as a training sample (`data.context` bytes of text). A pretrained model takes as
     many tokens as its context holds.
 
+    This command runs the custom code in the run folder, so use it only on folders that you trust.
+
     Example: hearsay generate runs/sums "4+1+4-9+5=" --temperature 0
     """
     with report_errors():

@@ -45,6 +45,8 @@ def predict(
     function is called again for its `collate` function, or for the `transform` that images pass. A label that
     begins like a formula gets a leading apostrophe, for spreadsheets.
 
+    This command runs the custom code in the run folder, so use it only on folders that you trust.
+
     Example: hearsay predict runs/iris iris.csv --probabilities --out labels.csv
     """
     with report_errors():
