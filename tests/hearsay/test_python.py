@@ -227,6 +227,16 @@ def test_refused_run_names(small, name, tmp_path):
     assert not (tmp_path / "out").exists()
 
 
+@pytest.mark.processes
+def test_a_project_with_the_name_of_a_run_stays(small, tmp_path):
+    file = tmp_path / "ring" / "experiment.toml"
+    file.parent.mkdir()
+    file.write_text(small.read_text())
+    with pytest.warns(UserWarning, match="ring: not a run folder"):
+        hearsay.run_all({"ring": file}, out=tmp_path, progress=False)
+    assert (list(file.parent.iterdir()), file.read_text()) == ([file], small.read_text())
+
+
 def test_load_refuses_other_folders(tmp_path):
     for load in (hearsay.load, hearsay.load_sweep):
         with pytest.raises(hearsay.BadInput, match="not the folder of a"):

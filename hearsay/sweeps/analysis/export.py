@@ -1,10 +1,11 @@
 """Writes the tables of runs and sweeps to files: `rounds`, `devices` and `links`."""
 
+import os
 from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
-from pandas import DataFrame
+from pandas import DataFrame, read_csv
 from pandas.api.types import infer_dtype
 
 from hearsay.sweeps.analysis.frames import read_frames
@@ -14,12 +15,18 @@ from protocol.host.storage.files import atomic_file
 from protocol.host.storage.spreadsheet import as_cell
 
 FORMATS = ("csv", "parquet")
+_OWN_COLUMNS = {
+    "rounds": {"run", "device", "round", "local_steps", "air_s", "bytes_sent"},
+    "devices": {"run", "device", "num_samples", "num_rounds", "air_s"},
+    "links": {"run", "sender", "receiver", "packets_sent", "frames_missing"},
+}
+"""The columns by which an earlier export differs from a user's file of the same name."""
 
 
 def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[Path]:
     """Write the tables of runs and sweeps to out, by default the only folder; return the files.
 
-    Raises BadInput.
+    Only earlier exports are replaced. Raises BadInput.
     """
     if form not in FORMATS:
         raise BadInput(f"--format {form}: no such format; {nearest(form, FORMATS)}")
@@ -28,12 +35,14 @@ def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[P
     if out is None and len(folders) > 1:
         raise BadInput("--out: is needed with several folders, as in --out tables")
     out, frames = out or folders[0], read_frames(folders)
-    files = []
+    files = [out / f"{name}.{form}" for name in vars(frames)]
+    for file in files:
+        if os.path.lexists(file) and not _is_export(file):
+            raise BadInput(f"{file}: exists and is not an earlier export; name another folder with --out")
     try:
         out.mkdir(parents=True, exist_ok=True)
-        for name, frame in vars(frames).items():
-            files.append(out / f"{name}.{form}")
-            with atomic_file(files[-1]) as draft:
+        for file, frame in zip(files, vars(frames).values(), strict=True):
+            with atomic_file(file) as draft:
                 if form == "csv":
                     as_cells(frame).to_csv(draft, index=False)
                 else:  # a column has one type there, and local_steps may be 5 or adaptive
@@ -42,6 +51,20 @@ def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[P
     except OSError as error:
         raise BadInput(f"--out {out}: cannot be written ({error.strerror})") from error
     return files
+
+
+def _is_export(file: Path) -> bool:
+    """Return whether a file has the columns of the exported table of its name."""
+    try:
+        if file.suffix == ".csv":
+            columns = list(read_csv(file, nrows=0))
+        else:
+            from pyarrow.parquet import read_schema
+
+            columns = read_schema(file).names
+    except (OSError, ValueError):
+        return False
+    return _OWN_COLUMNS[file.stem].issubset(columns)
 
 
 def as_cells(frame: DataFrame) -> DataFrame:

@@ -67,7 +67,9 @@ class SecretFile(BaseModel):
     REMEDY: ClassVar[str]
 
     def write(self, file: Path) -> None:
-        """Replace a file by one that only its owner can read; raises OSError."""
+        """Write a file that only its owner can read; raises OSError, or BadInput to keep another file."""
+        if file.exists() and self.KIND.encode() not in file.read_bytes():
+            raise BadInput(f"{file}: exists and is not a {self.KIND}; move it, or use --out DIR")
         fields = self.model_dump(mode="json")
         content = {"kind": self.KIND, "version": VERSION, **fields}
         descriptor, draft = mkstemp(prefix=".hearsay-", dir=file.parent)

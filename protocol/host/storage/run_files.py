@@ -1,5 +1,6 @@
 """Names of files in a run folder that devices and the coordinator share."""
 
+import re
 from pathlib import Path
 
 EXPERIMENT = "experiment.toml"
@@ -15,6 +16,8 @@ EXPORTED_WEIGHTS = "model.safetensors"
 """The tensors in the folder of an exported model."""
 SAMPLE = "sample.txt"
 """What the model of device 0 does, as text; only some tasks have it."""
+_DRAFT = re.compile(r"\.((device-|personal-|sample\.txt).*\.[0-9a-f]{8}|tmp[a-zA-Z0-9]{6})")
+"""The temporary names of `temporary_path` for the files of a device, and those of safetensors."""
 PRIVACY = "-privacy.json"
 """End of the names of the records of privacy, which must survive a power failure."""
 DECISION_OFFSETS = "decision_offsets"
@@ -83,12 +86,8 @@ def find_checkpoints(run_dir: str | Path) -> dict[int, list[int]]:
 
 
 def remove_drafts(run_dir: str | Path) -> None:
-    """Remove the files that processes were writing when they were killed; `.tmp` are those of safetensors."""
+    """Remove the files that processes were writing when they were killed."""
     for folder in (Path(run_dir), Path(run_dir) / CHECKPOINTS):
-        for draft in (
-            *folder.glob(".device-*"),
-            *folder.glob(".personal-*"),
-            *folder.glob(f".{SAMPLE}.*"),
-            *folder.glob(".tmp*"),
-        ):
-            draft.unlink(missing_ok=True)
+        for file in folder.glob(".*"):
+            if _DRAFT.fullmatch(file.name):  # a site folder may also have files of the user
+                file.unlink(missing_ok=True)

@@ -135,8 +135,9 @@ def test_invalid_options(shell, small, tmp_path, options, message):
 
 
 def test_drafts_of_killed_devices_are_removed(tmp_path):
-    for name in (".device-0.safetensors.1a2b3c4d", ".tmpXyz123", "device-1.safetensors"):
+    kept = {"device-1.safetensors", ".tmp", ".tmp_notes", ".device-list", ".personal-notes.txt"}
+    for name in (".device-0.safetensors.1a2b3c4d", ".sample.txt.1a2b3c4d", ".tmpXyz123", *kept):
         (tmp_path / name).touch()
     with LocalProcesses.launch([], "tcp://127.0.0.1:1", "", tmp_path / "logs"):
         pass
-    assert [file.name for file in tmp_path.iterdir()] == ["device-1.safetensors"]
+    assert {file.name for file in tmp_path.iterdir()} == kept

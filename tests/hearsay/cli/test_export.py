@@ -9,6 +9,8 @@ from hearsay.sweeps.analysis import export
 from hearsay.sweeps.analysis.export import write_tables
 from hearsay.sweeps.analysis.frames import Frames
 from protocol.errors import BadInput
+from tests.support.logs import STARTED
+from tests.support.pages import rounds_of, write_run
 
 
 @pytest.mark.processes
@@ -47,6 +49,28 @@ def test_column_of_words_and_numbers(tmp_path, monkeypatch):
     monkeypatch.setattr(export, "read_frames", lambda _: Frames(table, table, table))
     file = write_tables([tmp_path], "parquet", None)[0]
     assert pd.read_parquet(file)["training.local_steps"].tolist() == ["5", "adaptive"]
+
+
+@pytest.mark.parametrize("form", ["csv", "parquet"])
+@pytest.mark.parametrize("name", ["rounds", "devices", "links"])
+def test_only_earlier_exports_are_replaced(tmp_path, name, form):
+    run, file = tmp_path / "run", tmp_path / f"{name}.{form}"
+    write_run(run, [STARTED])
+    own_results = getattr(pd.DataFrame({"run": ["a"], "device": [0], "round": [1]}), f"to_{form}")(
+        index=False
+    )
+    for content in (b"", b"0,1\n1,2\n", b'"\xff\x00', own_results.encode() if form == "csv" else own_results):
+        file.write_bytes(content)
+        with pytest.raises(BadInput, match=f"{file.name}: exists and is not an earlier export"):
+            write_tables([run], form, tmp_path)
+        assert (set(tmp_path.iterdir()), file.read_bytes()) == ({run, file}, content)
+
+    file.unlink()
+    write_tables([run], form, tmp_path)
+    write_run(run, [STARTED, *rounds_of([0])])
+    for _ in range(2):
+        rounds, *_ = write_tables([run], form, tmp_path)
+        assert len(getattr(pd, f"read_{form}")(rounds)) == 3
 
 
 def test_refused_exports(tmp_path, monkeypatch):

@@ -60,6 +60,13 @@ def test_a_metered_site_knocks_seldom():
     sleep.assert_called_once_with(240)
 
 
+@pytest.mark.parametrize("name", ["relay.key", "coordinator.key", "device-1.invitation"])
+def test_a_file_of_the_user_is_not_replaced(port, name):
+    Path(name).write_text("of the user")
+    result = hearsay(f"invite --address 127.0.0.1:{port} --relay 127.0.0.1:{port} --out .")
+    assert (result.exit_code, name in result.stderr, Path(name).read_text()) == (2, True, "of the user")
+
+
 def test_each_file_has_only_its_own_secret(port):
     own, invitations = CoordinatorKey.read(OWN), sorted(FOLDER.glob("*.invitation"))
     secrets = {file: Invitation.read(file).key.secret for file in invitations}
