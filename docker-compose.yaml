@@ -5,6 +5,6 @@
 name: hearsay
 
 include:
-  - path: docker/compose.yaml
+  - path: [docker/compose.yaml, docker/root.yaml]
     project_directory: .
     env_file: docker/root.env

@@ -76,6 +76,8 @@ VOLUME /runs
 ENTRYPOINT ["python3", "/usr/local/bin/entrypoint.py"]
 
 FROM runtime AS runtime-node
+# GKE mounts the driver of the GPUs there.
+ENV LD_LIBRARY_PATH=/usr/local/nvidia/lib64
 COPY --from=packages-node /opt/hearsay /opt/hearsay
 CMD ["python", "-m", "node", "--help"]
 

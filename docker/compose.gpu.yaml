@@ -22,6 +22,8 @@ x-gpu-node: &gpu-node
 
 services:
   coordinator:
+    environment:
+      NODES: all  # any value: each container is a device, whatever the experiment says
     depends_on: [node-gpu0, node-gpu1]
 
   node:

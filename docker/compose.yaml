@@ -1,7 +1,8 @@
 # A cluster on this machine: `docker compose up`, here or in the root, runs the quickstart with eight devices.
 #
-#   NODES=4 docker compose up                    or  docker compose up --scale node=4
-#   EXPERIMENT=fashion-mnist.toml HEARSAY_DATA=DIR docker compose up
+#   EXPERIMENT=private.toml docker compose up                                4 devices; the spare containers end
+#   EXPERIMENT=fashion-mnist.toml HEARSAY_DATA=DIR docker compose up --scale node=10
+#   NODES=4 docker compose up                                                replaces the setting `devices`
 #   HEARSAY_ARGS="--set rounds=5 --set graph.kind=ring" docker compose up
 #   HEARSAY_ARGS="--resume --out runs/NAME" docker compose up                after Ctrl-C
 #   HEARSAY_ARGS="--set transport.shared_memory=false" docker compose up     all payloads go over TCP
@@ -37,6 +38,8 @@ services:
       --listen tcp://0.0.0.0:5555 --as-many-as node --key /key/run
       ${HEARSAY_ARGS:-}
     environment:
+      NODES: ${NODES:-}  # empty: the experiment decides how many of the containers take part
+      EXPERIMENT: ${EXPERIMENT:-}  # for the command that the coordinator prints if they are too few
       HEARSAY_ARGS: ${HEARSAY_ARGS:-}  # see entrypoint.py
       HEARSAY_HOLDS: /alive/coordinator
       HEARSAY_HOST_RUNS: ${HEARSAY_RUNS:-./runs}
@@ -65,6 +68,8 @@ services:
     command: --after /key/run python -P -m node --coordinator tcp://coordinator:5555 --key /key/run
     environment:
       HEARSAY_DATA: /data
+      HEARSAY_PLACES: /alive  # see entrypoint.py
+      HEARSAY_PRIVATE_NETWORK: "1"  # allows gloo, which cannot encrypt
       HEARSAY_SHARED_MEMORY: /payloads
       HEARSAY_RESTARTS: "3"  # as below; only a killed device runs again, see entrypoint.py
     restart: on-failure:3

@@ -16,7 +16,8 @@ Docker restarts a container after any exit code but 0, also after a refusal. Wit
 of that policy, only a command that was killed runs again. After one that ended by itself, the restarts just
 repeat its exit code.
 
-Of several containers with the same file in HEARSAY_PLACE, only the one that locks it runs its command.
+Of several containers with the same file in HEARSAY_PLACE, only the one that locks it runs its command. With a
+folder in HEARSAY_PLACES, a container locks any of the coordinator's files there, and ends if all are taken.
 """
 
 import fcntl
@@ -71,13 +72,21 @@ def has_ended(pipe: Path) -> bool:
         return False
 
 
-def take_place(file: Path) -> None:
-    """Lock a file for as long as the command runs; if another container has it, idle until the run ends."""
+def lock(file: Path) -> bool:
+    """Lock a file for as long as the command runs; return False if another container has it."""
     descriptor = os.open(file, os.O_RDONLY | os.O_CREAT, 0o644)
-    os.set_inheritable(descriptor, True)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
+        os.close(descriptor)
+        return False
+    os.set_inheritable(descriptor, True)
+    return True
+
+
+def take_place(file: Path) -> None:
+    """Lock a file; if another container has it, idle until the run ends."""
+    if not lock(file):
         sys.stderr.write(
             f"hearsay: this container is idle, since another one is {file.stem.replace('-', ' ')}; for more "
             "devices, raise the setting devices, and repeat hearsay render compose with --force\n"
@@ -179,6 +188,9 @@ if awaited := os.environ.get("HEARSAY_ENDS_WITH"):
     os.set_blocking(0, True)
 if (place := os.environ.get("HEARSAY_PLACE")) and not pending_codes():
     take_place(Path(place))
+places = os.environ.get("HEARSAY_PLACES")
+if places and not pending_codes() and not any(map(lock, Path(places).glob("device-*.lock"))):
+    sys.exit(0)  # the coordinator has said that some containers are spare
 if limit := os.environ.get("HEARSAY_RESTARTS"):
     repeat_exit()
     sys.exit(supervise(command, int(limit)))

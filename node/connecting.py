@@ -19,7 +19,7 @@ from node.transport.transport import Transport
 from node.transport.zmq import Context, Socket, ZmqTransport
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.host.network.addresses import is_local, tcp_url
+from protocol.host.network.addresses import PRIVATE_NETWORK, is_local, tcp_url
 from protocol.host.network.connections import Keys
 from protocol.host.progress import report_progress
 from protocol.host.status import own_status
@@ -99,7 +99,7 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
     if has_calls := experiment.has_collective_calls:
         model_bytes += MAX_NOTICE_BYTES
     if experiment.transport.in_step:
-        if control.has_key and not is_local(place.listens_at):
+        if control.has_key and not (is_local(place.listens_at) or os.environ.get(PRIVATE_NETWORK) == "1"):
             raise BadInput(
                 f"transport.kind = {experiment.transport.kind}: cannot encrypt connections between hosts; "
                 "use zmq, or start coordinator and devices with --insecure in a network that you trust"

@@ -112,7 +112,8 @@ class Server:
     """Serves one run, from the first Hello to the last Bye.
 
     launched_s: start of its first process. on_start: called just before devices are told to begin.
-    admission: checks the senders, if devices join with invitations.
+    check_start: called until then; it may raise RunError. admission: checks the senders, if devices join with
+    invitations.
     """
 
     def __init__(
@@ -124,6 +125,7 @@ class Server:
         *,
         launched_s: float,
         on_start: Callable[[], None] = lambda: None,
+        check_start: Callable[[], None] = lambda: None,
         admission: Admission | None = None,
         warnings: tuple[str, ...] = (),
     ) -> None:
@@ -133,6 +135,7 @@ class Server:
         self._folder = folder
         self._view = view
         self._on_start = on_start
+        self._check_start = check_start
         self._clock = RunningClock(monotonic)
         """Clock for the timeouts of joining, liveness and stopping."""
         self._recorder = Recorder(
@@ -237,6 +240,8 @@ class Server:
                 self._note_changes()
             elif self._roster.phase is RunPhase.GATHERING and now_s > join_deadline:
                 raise RunError(self._who_is_missing(processes.logs))
+            elif self._roster.phase is RunPhase.GATHERING:
+                self._check_start()
             self._log_traffic(now_s)
             if now_s >= self._status_s + LOOK_WALL_S:
                 self._status_s = now_s

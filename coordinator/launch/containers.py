@@ -16,6 +16,7 @@ from coordinator.launch.scripts.launcher import places_of, variables_of
 from coordinator.launch.scripts.script_processes import ScriptProcesses
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.workers import num_workers
 from protocol.host.network.connections import Keys
 from protocol.host.network.keys import JoinKey, key_file
 
@@ -34,6 +35,8 @@ class ContainerDevices:
     """The folder that all containers mount, and in which those of scripts listen."""
     on_folder: Callable[[Path], None]
     """Is called with the run folder before devices join."""
+    check_start: Callable[[], None] = lambda: None
+    """Is called until the rounds begin; raises RunError if they never can."""
     interrupt: Interrupt = field(default_factory=Interrupt)
     errors: list[str] = field(default_factory=list)
     """The last lines of the scripts that have failed."""
@@ -75,7 +78,7 @@ class ContainerDevices:
     ) -> Iterator[Processes]:
         """Write the key, for which the containers wait; start the scripts, and wait for their end."""
         self.on_folder(logs.parent)
-        for device in range(experiment.devices):  # built-in devices cannot write to that folder
+        for device in range(num_workers(experiment)):  # built-in devices cannot write to that folder
             place_file(self.common, device).touch()
         with key_file(key, self.external.key_file) if key else nullcontext() as file:
             if not experiment.has_script:
@@ -95,5 +98,5 @@ class ContainerDevices:
 
 
 def place_file(common: Path, device: int) -> Path:
-    """Return the file that the container of a device locks, so that no second one runs that device."""
+    """Return the file that the container of a device or worker locks, so that no second one runs it."""
     return common / f"device-{device}.lock"

@@ -3,14 +3,17 @@
 import errno
 import json
 import os
+import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from math import ceil
 from pathlib import Path
 from typing import TextIO, cast
 
 from coordinator.launch.containers import ContainerDevices
 from coordinator.launch.launcher import ExternalLauncher
+from coordinator.launch.replicas import ReplicaWatch, addresses
 from coordinator.launch.resuming import resume_in_containers
 from coordinator.launch.scripts.launcher import require_success
 from coordinator.launch.scripts.script_output import describe_end, last_lines, log_file
@@ -27,11 +30,13 @@ from hearsay.deploy.host_paths import (
     HostPaths,
     TranslatedStream,
 )
-from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, require_current_file
+from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, NODE, require_current_file
 from hearsay.deploy.system_libraries import advice_on_library
-from protocol.errors import HearsayError
+from protocol.errors import BadInput, HearsayError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import files_read
+from protocol.experiment.workers import num_workers, worker_size
+from protocol.host.notes import note
 from protocol.host.storage.run_files import EXPERIMENT
 
 
@@ -43,6 +48,8 @@ class ComposeRun:
         self._devices: ContainerDevices | None = None
         self._folder: Path | None = None
         self._has_script = False
+        self.file_decides = os.environ.get("NODES") == ""
+        """Whether the setting `devices` holds, whatever the number of replicas; see docker/compose.yaml."""
 
     @classmethod
     @contextmanager
@@ -65,16 +72,37 @@ class ComposeRun:
                 elif sys.exception() and os.strerror(errno.EROFS) in stderr.recent:
                     sys.stderr.write("hearsay: to write into another folder, render with --mount DIR:rw\n")
 
+    def require_containers(self, experiment: Experiment, number: int) -> None:
+        """Raise BadInput if a number of containers is too small for the experiment; note spare ones."""
+        needed = num_workers(experiment)
+        if number > needed:
+            note(f"note: devices = {experiment.devices} needs {needed} of {number} containers; the rest end")
+        elif number < needed:
+            variables = {name: os.environ.get(name, "") for name in ("EXPERIMENT", "HEARSAY_ARGS")}
+            variables |= {"HEARSAY_DATA": self._paths.data, "HEARSAY_RUNS": self._paths.runs}
+            defaults = ("", "./docker/data", "./runs")
+            given = [f"{name}={shlex.quote(one)} " for name, one in variables.items() if one not in defaults]
+            raise BadInput(
+                f"devices = {experiment.devices}: needs {needed} containers, and there are {number}; use "
+                f"{''.join(given)}docker compose up --scale {NODE}={needed}"
+            )
+
     def launcher(
-        self, external: ExternalLauncher, experiment: Experiment, resumed: Path | None
+        self, external: ExternalLauncher, experiment: Experiment, resumed: Path | None, counted: str = ""
     ) -> ContainerDevices:
-        """Return the launcher of the run, and prepare the folder of one that is resumed; raises BadInput."""
+        """Return the launcher of the run, and prepare the folder of one that is resumed; raises BadInput.
+
+        counted: the host name of the replicas that were counted; empty for a rendered file.
+        """
         require_current_file(experiment)
         self._has_script = experiment.has_script
         if resumed and has_run(resumed) and not is_written(resumed):
             self._folder = resumed.resolve()
             self._paths.store_for_containers(self._folder, files_read(experiment).values())
         self._devices = ContainerDevices(external, COORDINATOR_URL, Path(ALIVE).parent, self._begin)
+        needed = ceil(experiment.start_devices / worker_size(experiment))
+        if counted or len(addresses(NODE)) >= needed:  # on the host's network, containers have no names
+            self._devices.check_start = ReplicaWatch(counted or NODE, needed).check
         return self._devices
 
     def require_success(self, summary: Summary | None) -> None:

@@ -1,7 +1,7 @@
 """How a command fails: one line on stderr, and an exit code for the kind of failure."""
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 import typer
@@ -16,13 +16,11 @@ EXIT_SIGNAL = 128
 
 
 @contextmanager
-def report_errors(
-    then: Callable[[str], object] | None = None, *, result_on_stdout: bool = True
-) -> Iterator[None]:
+def report_errors(*, result_on_stdout: bool = True) -> Iterator[None]:
     """Turn HearsayError, OSError and failed allocations into one line on stderr and an exit code.
 
-    then is called with the line, too. result_on_stdout: whether the result goes to stdout and nowhere else,
-    so that failing to write it is an error.
+    result_on_stdout: whether the result goes to stdout and nowhere else, so that failing to write it is an
+    error.
     """
     try:
         with explaining_out_of_memory(), needing_node():
@@ -31,8 +29,5 @@ def report_errors(
             require_output()
     except (HearsayError, OSError) as error:
         remedy = "; `hearsay doctor` checks this machine" if isinstance(error, OSError) else ""
-        line = f"{error}{remedy}"
-        sys.stderr.write(f"hearsay: {line}\n")
-        if then is not None:
-            then(line)
+        sys.stderr.write(f"hearsay: {error}{remedy}\n")
         raise typer.Exit(EXIT_BAD_INPUT if isinstance(error, BadInput) else EXIT_FAILED) from error

@@ -41,7 +41,7 @@ from hearsay.deploy.mounts import (
 )
 from hearsay.deploy.outside_paths import with_outside_paths
 from hearsay.deploy.project_name import project_name
-from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, DEVICES, GPUS, KEY_FILE, rendered_gpus
+from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, DEVICES, GPUS, KEY_FILE, NODE, rendered_gpus
 from hearsay.deploy.user_mounts import PROJECT, refuse_site_data
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
@@ -53,6 +53,7 @@ from protocol.experiment.files.overrides import FILE_KEYS
 from protocol.experiment.files.toml_file import files_read, with_files
 from protocol.experiment.sections.resources import ONLY_LISTED_GPUS
 from protocol.experiment.workers import with_worker_size, worker_size
+from protocol.host.network.addresses import PRIVATE_NETWORK
 from protocol.host.notes import note
 from protocol.wire.node_calls import Survey
 
@@ -248,7 +249,7 @@ def _coordinator(
 
 def _node(experiment: Experiment, group: Group, source: ComposeInput, caches: Caches) -> dict[str, Yaml]:
     limits = {"cpus": f"{group.cores:.3f}"}
-    environment = {"HEARSAY_DATA": DATA, **caches.environment}
+    environment = {"HEARSAY_DATA": DATA, PRIVATE_NETWORK: "1", **caches.environment}
     if shares_memory(experiment):
         environment["HEARSAY_SHARED_MEMORY"] = PAYLOADS
     if group.device is not None:
@@ -262,7 +263,7 @@ def _node(experiment: Experiment, group: Group, source: ComposeInput, caches: Ca
     return service | {
         "shm_size": SHARED_MEMORY,
         "volumes": device_mounts(experiment, group, source, caches),
-        "networks": ["air"],
+        "networks": ["air"] if group.name == NODE else {"air": {"aliases": [NODE]}},
         # Without the mode, podman-compose starts a single replica.
         "deploy": {"mode": "replicated", "replicas": group.replicas, "resources": resources},
     }

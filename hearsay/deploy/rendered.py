@@ -11,6 +11,8 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 
 COORDINATOR_URL = f"tcp://coordinator:{PORT}"
+NODE = "node"
+"""The host name that has an address for the container of each device."""
 KEY_FILE = "/key/run"
 ALIVE = "/alive/coordinator"
 """The pipe by which other containers learn that the coordinator has ended (docker/entrypoint.py)."""

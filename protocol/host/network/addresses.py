@@ -5,6 +5,8 @@ from ipaddress import IPv6Address, ip_address
 from urllib.parse import urlsplit
 
 MAX_PORT = 65_535
+PRIVATE_NETWORK = "HEARSAY_PRIVATE_NETWORK"
+"""Compose files set this variable to 1, which allows gloo: no other host reaches their network."""
 
 
 def tcp_url(host: str, port: int | str) -> str:

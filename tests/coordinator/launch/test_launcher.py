@@ -3,19 +3,15 @@
 import json
 import signal
 import socket
-from concurrent.futures import ThreadPoolExecutor
-from threading import Event
+from itertools import count
 
 import pytest
-import zmq
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch import replicas
 from coordinator.launch.local import LocalProcesses
-from coordinator.launch.replicas import count_addresses, refuse_replicas
-from node.control.control import Control
-from node.device_options import wait_for_key
-from protocol.errors import EXIT_BAD_INPUT, BadInput
+from coordinator.launch.replicas import ReplicaWatch, count_addresses
+from protocol.errors import EXIT_BAD_INPUT, BadInput, RunError
 from tests.support.runs import LISTEN, node_arguments
 
 
@@ -80,7 +76,7 @@ def test_replica_count_from_addresses(monkeypatch):
     assert count_addresses("node", 60, Interrupt()) == 3
 
 
-def test_unknown_host_name_times_out(monkeypatch):
+def test_host_name_without_addresses(monkeypatch):
     def getaddrinfo(*_):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -90,28 +86,26 @@ def test_unknown_host_name_times_out(monkeypatch):
     monkeypatch.setattr(replicas, "sleep", lambda _: None)
     with pytest.raises(BadInput, match=r"--as-many-as nobody.invalid: no host has this name after 20 s"):
         count_addresses("nobody.invalid", 20, Interrupt())
+    with pytest.raises(RunError, match=r"all devices have ended before the start; .* out of memory"):
+        count_addresses("nobody.invalid", 20, Interrupt(), are_started=True)
 
 
-@pytest.mark.parametrize("has_key", [True, False])
-def test_replicas_receive_the_refusal(monkeypatch, tmp_path, has_key):
-    key_file = tmp_path / "key" if has_key else None
-    left = {"10.0.0.1", "10.0.0.2"}
-    monkeypatch.setattr(replicas, "_addresses", lambda name: {"node": left}[name])
-    monkeypatch.setattr(replicas, "SETTLED_WALL_S", 0.1)
-    with zmq.Context() as context, ThreadPoolExecutor(1) as pool:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            url = f"tcp://127.0.0.1:{free.getsockname()[1]}"
-        ended = pool.submit(refuse_replicas, url, "node", key_file, "the graph has 2 components")
-        key = wait_for_key(key_file, 10, Event()) if has_key else None
-        for _ in range(2):
-            with (
-                Control.open(context, url, Event(), key) as control,
-                pytest.raises(BadInput, match=r"refused: the graph has 2 components$"),
-            ):
-                control.join(10)
-        assert not ended.done()
-        left.clear()
-        ended.result(10)
+@pytest.mark.parametrize("left", [0, 2])
+def test_wait_ends_if_containers_are_not_restarted(monkeypatch, left):
+    clock = count(step=0.25)
+    monkeypatch.setattr(replicas, "monotonic", lambda: next(clock))
+    watch = ReplicaWatch("node", needed=3)
+
+    def look(number, times):
+        monkeypatch.setattr(replicas, "addresses", lambda name: {"node": set(range(number))}[name])
+        for _ in range(times):  # 0.5 s each
+            watch.check()
+
+    for _ in range(3):
+        look(left, 15)
+        look(3, 1)
+    with pytest.raises(RunError, match=f"and {left} of the 3 that the run needs are left; .* out of memory"):
+        look(left, 25)
 
 
 @pytest.mark.parametrize(

@@ -1,15 +1,23 @@
-"""What a run under Compose shows last, and the report that it leaves."""
+"""A run under Compose: how many containers it needs, what it shows last, and the report that it leaves."""
 
 import sys
 from types import SimpleNamespace
 
 import pytest
 
+from coordinator.launch import replicas
 from coordinator.launch.launcher import ExternalLauncher
 from hearsay.cli.compose_run import ComposeRun
 from hearsay.deploy.host_paths import HOST_DATA, HOST_FOLDER, HOST_RUNS
 from hearsay.deploy.rendered import DEVICES
+from protocol.errors import BadInput
+from protocol.host.notes import note
 from tests.support.rendering import experiment
+
+
+@pytest.fixture(autouse=True)
+def no_name_server(monkeypatch):
+    monkeypatch.setattr(replicas.socket, "getaddrinfo", lambda *_: [])
 
 
 @pytest.mark.parametrize(
@@ -38,6 +46,29 @@ def test_messages_name_the_hosts_folder_of_data_sets(monkeypatch, capsys, variab
     with ComposeRun.open(draws=False, as_json=False):
         sys.stderr.write("no images in /data; see /runs/a/data.json")
     assert capsys.readouterr().err == f"no images in {shown}; see runs/a/data.json"
+
+
+@pytest.mark.parametrize(
+    ("variables", "typed"),
+    [
+        ({}, ""),
+        ({"EXPERIMENT": "a.toml", HOST_DATA: "../sets"}, "EXPERIMENT=a.toml HEARSAY_DATA=../sets "),
+        ({"HEARSAY_ARGS": "--set rounds=5"}, "HEARSAY_ARGS='--set rounds=5' "),
+    ],
+)
+def test_spare_and_missing_containers(monkeypatch, capsys, variables, typed):
+    in_root = {HOST_RUNS: "./runs", HOST_FOLDER: "./experiments", HOST_DATA: "./docker/data"}
+    for name, value in (in_root | variables).items():
+        monkeypatch.setenv(name, value)
+    note.cache_clear()
+    in_three_workers = experiment(devices=10, resources={"devices_per_process": 4})
+    with ComposeRun.open(draws=False, as_json=False) as run:
+        run.require_containers(in_three_workers, 3)
+        run.require_containers(in_three_workers, 8)
+        with pytest.raises(BadInput) as refusal:
+            run.require_containers(in_three_workers, 2)
+    assert capsys.readouterr().err == "hearsay: note: devices = 10 needs 3 of 8 containers; the rest end\n"
+    assert str(refusal.value).endswith(f"and there are 2; use {typed}docker compose up --scale node=3")
 
 
 @pytest.mark.processes

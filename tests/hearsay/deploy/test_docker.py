@@ -15,7 +15,7 @@ import numpy as np
 import psutil
 import pytest
 
-from protocol.errors import EXIT_BAD_INPUT
+from protocol.errors import EXIT_BAD_INPUT, EXIT_FAILED
 from tests.support import ROOT
 from tests.support.docker import (
     BUILD_WALL_S,
@@ -31,6 +31,7 @@ from tests.support.runs import SMALL, events, parameters, wait_until
 COMPOSE = ROOT / "docker" / "compose.yaml"
 COMPOSE_GPU = ROOT / "docker" / "compose.gpu.yaml"
 NODES = 4
+ENDING = "{{.State.Status}} {{.State.ExitCode}} {{.RestartCount}}"
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_WALL_S)]
 
@@ -148,8 +149,9 @@ def test_image_size_and_user(images):
     [
         ({"EXPERIMENT": "nowhere.toml"}, "nowhere.toml: cannot be read"),
         ({"settings": ["graph.radius_m=1"]}, "the graph has 4 components"),
+        ({"NODES": "", "EXPERIMENT": "attack.toml"}, "docker compose up --scale node=12\n"),
     ],
-    ids=["no such file", "graph in pieces"],
+    ids=["no such file", "graph in pieces", "too few containers"],
 )
 def test_refused_run_stops_all_nodes(images, cluster, change, reason):
     assert cluster("up", "-d", **change).returncode == 0
@@ -157,12 +159,17 @@ def test_refused_run_stops_all_nodes(images, cluster, change, reason):
     assert reason in cluster("logs", "coordinator").stdout
     assert list(cluster.runs.iterdir()) == []
     for node in cluster.containers().values():
-        wait_until(lambda node=node: inspect(node, "{{.State.Status}} {{.RestartCount}}") == "exited 3")
-        assert inspect(node, "{{.State.ExitCode}}") == str(EXIT_BAD_INPUT)
-        stderr = subprocess.run(["docker", "logs", node], capture_output=True, text=True, check=True).stderr
-        assert stderr.count("\n") == 1
-        assert reason in stderr
+        wait_until(lambda node=node: inspect(node, ENDING) == "exited 0 0")
+    assert cluster("logs", "node").stdout == ""
     assert cluster.page_exit_code() == 0
+
+
+def test_coordinator_ends_if_all_nodes_die_before_the_start(images, cluster):
+    assert cluster("up", "-d", NODES="2").returncode == 0
+    wait_until(lambda: "results go to" in cluster("logs", "coordinator").stdout, wall_s=COMMAND_WALL_S)
+    assert cluster("kill", "node").returncode == 0
+    assert cluster("wait", "coordinator").returncode == EXIT_FAILED
+    assert "0 of the 2 that the run needs are left" in cluster("logs", "coordinator").stdout
 
 
 def test_two_clusters_have_a_page_each(images, overriding, tmp_path):
@@ -388,6 +395,7 @@ def test_compose_file_for_gpus():
     assert "TORCH_INDEX is missing a value: set it to" in refused.stderr
     services = json.loads(read(TORCH_INDEX="https://wheels.invalid", NODES_PER_GPU="3").stdout)["services"]
     assert services["node"]["deploy"]["replicas"] == 0
+    assert services["coordinator"]["environment"]["NODES"]  # so the containers are counted
     assert sorted(services["coordinator"]["depends_on"]) == ["node", "node-gpu0", "node-gpu1"]
     assert sorted(services) == ["coordinator", "node", "node-gpu0", "node-gpu1", "page"]
     for number in ("0", "1"):

@@ -3,9 +3,11 @@
 import json
 import re
 import shutil
+import socket
 import subprocess
 from zipfile import ZipFile
 
+import psutil
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 from safetensors.numpy import load_file
@@ -79,6 +81,16 @@ def test_cluster_of_a_checkout(user):
     ]
     assert folder.name in (folder / "report.html").read_text()
     assert user.run("docker compose ps --all --format '{{.ExitCode}}'").split() == ["0"] * 6
+
+    output = user.type(f'HEARSAY_ARGS="--set devices=3 --set transport.kind=gloo --set rounds=5" {UP}')
+    [second] = set(user.folder.glob("runs/*/")) - {folder}
+    assert (summary_of(second)["devices"], summary_of(second)["how"]) == (3, "finished")
+    assert stored_experiment(second).transport.kind == "gloo"
+    assert output.count("needs 3 of 8 containers") == 1
+    containers = user.run("docker compose ps --all --quiet").split()
+    assert [inspect(one, "{{.State.ExitCode}} {{.RestartCount}}") for one in containers] == ["0 0"] * 10
+    network = inspect("hearsay_air", "{{.Id}}")
+    assert socket.AF_INET not in {address.family for address in psutil.net_if_addrs()[f"br-{network[:12]}"]}
 
     before, _ = layers("hearsay-node")
     for name in ("README.md", "node/agent.py"):

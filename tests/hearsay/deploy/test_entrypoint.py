@@ -5,6 +5,7 @@ import shlex
 import signal
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -73,6 +74,18 @@ def test_surplus_container_says_why_it_is_idle(start, tmp_path):
         code, output = start("echo ran", HEARSAY_PLACE=str(place))
     assert code == 0
     assert output.startswith("hearsay: this container is idle, since another one is device 3; for more")
+
+
+def test_container_takes_a_free_place_or_ends(start, tmp_path):
+    first, second = (tmp_path / f"device-{device}.lock" for device in range(2))
+    first.touch()
+    second.touch()
+    start_device = partial(start, HEARSAY_PLACES=str(tmp_path))
+    for taken, free in ((first, second), (second, first)):
+        with holding_lock(taken):
+            assert start_device(f"flock --nonblock {free} true || echo locked") == (0, "locked\n")
+    with holding_lock(first), holding_lock(second):
+        assert start_device("echo ran") == (0, "")
 
 
 VARIABLE = "${HEARSAY_ARGS:-}"

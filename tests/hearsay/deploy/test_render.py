@@ -134,6 +134,7 @@ def test_compose_file(tmp_path):
         ],
         "environment": {
             "HEARSAY_DATA": "/data",
+            "HEARSAY_PRIVATE_NETWORK": "1",
             "HEARSAY_SHARED_MEMORY": "/payloads",
             "HEARSAY_PLACE": "/alive/device-2.lock",
             "HEARSAY_RESTARTS": "3",
@@ -141,7 +142,7 @@ def test_compose_file(tmp_path):
         "restart": "on-failure:3",
         "shm_size": "8g",
         "deploy": {"mode": "replicated", "replicas": 1, "resources": {"limits": limits["node-2"]}},
-        "networks": ["air"],
+        "networks": {"air": {"aliases": ["node"]}},
     }
     assert "*id" not in text  # every service is written in full
 

@@ -38,6 +38,8 @@ def test_shipped_file_equals_a_rendered_one():
     coordinator = shipped["services"]["coordinator"]
     coordinator["command"].remove("--as-many-as")
     coordinator["command"].remove("node")
+    del coordinator["environment"]["NODES"], coordinator["environment"]["EXPERIMENT"]
+    del shipped["services"]["node"]["environment"]["HEARSAY_PLACES"]
     del coordinator["environment"]["HEARSAY_HOST_DATA"]  # rendering has already looked for the data set
     del rendered["services"]["coordinator"]["environment"]["HEARSAY_RENDERED_DEVICES"]
     del rendered["services"]["node"]["deploy"]["resources"]
@@ -52,8 +54,8 @@ def test_root_file_includes_the_same_folders():
     """Compose resolves the included paths from the root, and the coordinator prints them as they stand."""
     root = yaml.safe_load((ROOT / "docker-compose.yaml").read_text())
     [included] = root["include"]
-    assert (included["path"], included["project_directory"]) == ("docker/compose.yaml", ".")
-    text = (ROOT / included["path"]).read_text()
+    assert (included["path"][0], included["project_directory"]) == ("docker/compose.yaml", ".")
+    text = (ROOT / included["path"][0]).read_text()
     variables = dict(re.findall(r"^(\w+)=(.*)", (ROOT / included["env_file"]).read_text(), re.MULTILINE))
     from_root = re.sub(r"\$\{(\w+):-.*?\}", lambda found: variables.get(found[1], found[0]), text)
 

@@ -50,6 +50,7 @@ NOT_RUN = {
         "docker build": ["Docker", BASE_IMAGE],
         "docker compose up --build": ["Docker", BASE_IMAGE],
         "--resume": ["Docker", f"{DOCKER}::test_table_and_component_stop_and_resume"],
+        "transport.kind=gloo": ["Docker", f"{DOCKER}::test_cluster_of_a_checkout"],
         "NODES=4": ["Docker", f"{DOCKER}::test_cluster_of_a_checkout"],
     },
     "docs/fleet.md": {
