@@ -143,7 +143,14 @@ def _run_script(
             participant.find_routes(first_round)
             reporter = participant.create_reporter()
             terms = start_terms(session, model)
-            checks = Checks(experiment, model, with_wrappers(optimiser), welcome.device, group=all_ranks)
+            checks = Checks(
+                experiment,
+                model,
+                with_wrappers(optimiser),
+                welcome.device,
+                group=all_ranks,
+                allows_unaveraged=stored.allows_unaveraged,
+            )
         stack.callback(checks.remove)
         num_ranks = ranks.group.size if ranks else 1
         costs = StepCosts(welcome.experiment, model.joined, num_ranks)

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Collection, Mapping
+from fnmatch import fnmatchcase
 
 import torch
 from torch import nn
@@ -25,6 +26,8 @@ from protocol.wire.messages.from_device import MAX_TENSOR_CHARACTERS, MAX_TENSOR
 
 FLOATS = (torch.float32, torch.bfloat16, torch.float16, torch.float64)
 """Types that can be averaged; frames carry float32 in any case."""
+ADDED = "+"
+"""Begins a pattern of `model.local` for a layer that the script adds after `join`."""
 
 
 class ScriptModel(FlatModel):
@@ -86,6 +89,13 @@ class ScriptModel(FlatModel):
         layer, name = self._places[number]
         tensor = layer._parameters.get(name) if type(layer._parameters) is dict else None  # getattr is slow
         return getattr(layer, name) if tensor is None else tensor
+
+    def averages(self, tensor: torch.Tensor) -> bool:
+        """Return whether a tensor is exchanged. One that the script has replaced may still be a view of x."""
+        shared = map(self.shared_tensor, range(len(self.roles.shared)))
+        return 0 <= tensor.data_ptr() - self.x.data_ptr() < self.x.nbytes or any(
+            one is tensor for one in shared
+        )
 
     def gather_(self, *, trained: bool = True) -> None:
         """End local steps: x gets the values of all shared tensors."""
@@ -266,9 +276,13 @@ def adopt(
         if getattr(layer, "track_running_stats", False)
         for name, _ in layer.named_buffers(prefix, recurse=False)
     ]
+    local = [
+        pattern.removeprefix(ADDED)
+        for pattern in settings.local
+        if not pattern.startswith(ADDED) or any(is_named_by(pattern, name) for name in tensors)
+    ]
     # A local tensor without a gradient must not count as frozen: the first model would replace it.
-    learned = (*settings.shared, *settings.local)
-    roles = find_roles(module, settings.local, learned, statistics, dtypes=FLOATS)
+    roles = find_roles(module, local, (*settings.shared, *local), statistics, dtypes=FLOATS)
     if not roles.parameters:
         raise BadInput("hearsay.join: the model has no trained parameter to exchange; unfreeze or share one")
     if wrong := [name for name in roles.shared if tensors[name].dtype not in FLOATS]:
@@ -277,6 +291,11 @@ def adopt(
             f"real numbers, or name it in model.local"
         )
     return kind(module, roles, optimiser_state or OptimiserState())
+
+
+def is_named_by(pattern: str, name: str) -> bool:
+    """Return whether a pattern of `model.local` fits the name of a tensor, or of a layer above it."""
+    return fnmatchcase(f"{name}.", f"{pattern.removeprefix(ADDED)}.*")
 
 
 def _with_own_storage(view: torch.Tensor) -> torch.Tensor:

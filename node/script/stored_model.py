@@ -54,6 +54,9 @@ class StoredModel:
         """A sample of the model with which the run began."""
         self.uncounted_rounds = 0
         """Rounds that `peer.round` leaves out, since the script continues from weights of its own."""
+        self.allows_unaveraged = False
+        """Whether the run began before release 0.11. It is not stopped for layers that are not averaged,
+        since it could not be resumed with the setting that they need."""
         self.epochs = StoredEpochs()
 
     def find(self, folder: Path | None) -> StoredRounds | None:
@@ -74,6 +77,7 @@ class StoredModel:
             return None
         self.epochs.numbers = list(epochs)
         self._first = state["first"]
+        self.allows_unaveraged = state.get("allows_unaveraged", True)
         self._has_own_checkpoints = state["has_own_checkpoints"] and not epochs
         self.watch.load_state_dict(state.get("watch", {}))
         if is_loaded := not epochs and self._has_loaded_weights(state):
@@ -243,6 +247,7 @@ class StoredModel:
             "air_s": averager.radio.air_s,
             "spent_j": averager.radio.spent_j,
             "has_own_checkpoints": self._has_own_checkpoints,
+            "allows_unaveraged": self.allows_unaveraged,
             "x": x,
             "first": self._first,
             "tensors": self._model.unshared_tensors(),

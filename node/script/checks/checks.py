@@ -18,6 +18,7 @@ from node.script.checks.learning import Learning, has_foreign_moments
 from node.script.checks.probe import SAMPLE_SIZE, Probe, Row, checksum, name_tensors, on_host, sketch
 from node.script.checks.samplers import sampler_warnings
 from node.script.checks.stale_gradients import StaleGradients
+from node.script.checks.unaveraged import UnaveragedTraining
 from node.script.checks.unshared import (
     Unshared,
     copy_of_weights,
@@ -92,12 +93,16 @@ class Checks:
         device: int,
         *,
         group: Group,
+        allows_unaveraged: bool,
     ) -> None:
         self._group = group
         self._experiment, self._model, self._given = experiment, model, given
         self._averages = experiment.aggregation.kind != "none" and experiment.devices > 1
         self._must_train = device >= experiment.aggregation.num_servers
-        self._probe, self._unshared = Probe(model), Unshared(model)
+        self._probe, self._unshared = Probe(model), Unshared(model, experiment.model)
+        self._unaveraged = UnaveragedTraining(model, experiment.model)
+        if allows_unaveraged or not self._averages:
+            self._unaveraged.remove()
         self.learning = Learning(self._probe)
         self.classifier = ClassifierLosses()
         self._stale_gradients = StaleGradients()
@@ -214,6 +219,7 @@ class Checks:
     def remove(self) -> None:
         """Stop following the optimisers."""
         self._pre_hook.remove()
+        self._unaveraged.remove()
         self._stale_gradients.remove()
         self._watch_steps(is_on=False)
 
@@ -223,7 +229,8 @@ class Checks:
         self._post_hook = AFTER_STEP.add(self._sample) if is_on else None
 
     def step(self, *, ends_round: bool, rests: bool) -> None:
-        """Note a local step, which will be discarded if the script rests."""
+        """Note a local step, which will be discarded if the script rests; raises BadInput."""
+        self._unaveraged.refuse()
         if rests:
             self._stepped = None
         else:

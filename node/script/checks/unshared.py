@@ -10,11 +10,12 @@ from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
-from node.learning.model.roles import named_tensors
+from node.learning.model.roles import Roles, named_tensors
 from node.script.checks.probe import Probe, checksum, name_tensors
 from node.script.local_shards import local_shard
-from node.script.model import FLOATS, ScriptModel
+from node.script.model import FLOATS, ScriptModel, is_named_by
 from node.script.optimiser_state import OptimiserState
+from protocol.experiment.sections.learning import Model
 
 MAX_CACHE_CHANGES = 2
 """A buffer that the model does not save counts as a cache, unless more checks find it changed."""
@@ -36,8 +37,9 @@ OUTSIDE = (
 class Unshared:
     """The tensors that are neither averaged nor declared local."""
 
-    def __init__(self, model: ScriptModel) -> None:
+    def __init__(self, model: ScriptModel, settings: Model) -> None:
         self._model = model
+        self._settings = settings
         self.checksums: dict[str | int, tuple[object, int]] = {}
         """Shape and type, and checksum at the last check; by name, or outside the model by identity."""
         self._changes = Counter[str | int]()
@@ -53,7 +55,7 @@ class Unshared:
         model, found = self._model, defaultdict[str, list[str]](list)
         tensors, before, self.checksums = named_tensors(model.local_module), self.checksums, {}
         shared = {id(model.shared_tensor(number)) for number in range(len(model.roles.shared))}
-        frozen, local = set(model.roles.frozen), set(model.roles.local)
+        frozen = set(model.roles.frozen)
 
         def count_changes(key: str | int, tensor: torch.Tensor) -> int:
             form, value = self.checksums[key] = (tensor.shape, tensor.dtype), checksum(tensor)
@@ -61,7 +63,9 @@ class Unshared:
             return self._changes[key]
 
         for name, tensor in tensors.items():
-            if id(tensor) in shared or name in local or name in self._named or nn.parameter.is_lazy(tensor):
+            if id(tensor) in shared or name in self._named or nn.parameter.is_lazy(tensor):
+                continue
+            if is_declared_local(name, model.roles, self._settings):
                 continue
             is_new = name not in frozen
             if (is_new and isinstance(tensor, nn.Parameter) and tensor.requires_grad) or (
@@ -72,12 +76,7 @@ class Unshared:
         known = shared | set(map(id, tensors.values()))
         for optimiser in optimisers:
             for number, p in enumerate(parameters_of(optimiser)):
-                # A parameter that the script has replaced may still be a view of x.
-                if (
-                    id(p) in known
-                    or id(p) in self._named
-                    or 0 <= p.data_ptr() - model.x.data_ptr() < model.x.nbytes
-                ):
+                if id(p) in known or id(p) in self._named or model.averages(p):
                     continue
                 if count_changes(id(p), p):
                     self._named.add(id(p))
@@ -92,6 +91,11 @@ class Unshared:
         ):  # a counter
             return False
         return num_changes > MAX_CACHE_CHANGES or name in self._model.module.state_dict()
+
+
+def is_declared_local(name: str, roles: Roles, settings: Model) -> bool:
+    """Return whether a tensor is local, or was added after `join` under a name that `model.local` lists."""
+    return name in roles.local or any(is_named_by(pattern, name) for pattern in settings.local)
 
 
 def parameters_of(optimiser: Optimizer) -> list[torch.Tensor]:

@@ -336,7 +336,8 @@ class Model(Section):
     start from the same random parameters."""
     local: tuple[str, ...] = ()
     """Personalised parts, which each device trains but never sends: names of tensors or layers, or layer
-    classes, with `*` as a wildcard. `["BatchNorm*"]` gives FedBN."""
+    classes, with `*` as a wildcard. `["BatchNorm*"]` gives FedBN. For a layer that a script adds after
+    `hearsay.join`, begin the name with `+`; such a layer is not stored."""
     shared: tuple[str, ...] = ()
     """Parts that are averaged although they start without a gradient, because your code changes or unfreezes
     them later. Patterns are as in `local`."""

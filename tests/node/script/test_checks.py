@@ -279,8 +279,6 @@ class Bfloat16(Script):
 FAULTS = {
     HeadOutside: "Adam's parameter 2 [4, 16], Adam's parameter 3 [4]: trained by an optimiser outside",
     LateOptimiser: "SGD's parameter 0",
-    NewHead: "2.weight, 2.bias: added or replaced",
-    Unfrozen: "0.weight, 0.bias: changed",
     Codebook: "codebook: changed",
     UnsavedCodebook: "codebook: changed",
     Lookahead: "SlowWeights holds a copy",
