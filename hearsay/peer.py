@@ -83,7 +83,10 @@ class Peer:
 
     @property
     def round(self) -> int:
-        """Number of finished rounds; a script that was restarted continues at that of its neighbours."""
+        """Number of finished rounds; a script that was restarted continues at that of its neighbours.
+
+        A resumed script that neither reads it nor loads a checkpoint is refused before its first step.
+        """
         if self._rounds is None or self._is_preempted:
             return self._steps_alone // self._local_steps
         self._rounds.note_round_read()
@@ -464,7 +467,7 @@ def join(
         name_program("hearsay")
         stack.callback(name_program, "node")
         shown = Score(name=score, higher_is_better=higher_is_better)
-        arguments = JoinArguments(model, optimiser, shown, optimiser_state, num_samples)
+        arguments = JoinArguments(model, optimiser, shown, optimiser_state, num_samples, peer._end_with)
         peer._rounds, info = stack.enter_context(join_run(*run, arguments, terminated))
         peer._stack = stack.pop_all()
     peer._arguments = arguments

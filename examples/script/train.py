@@ -13,13 +13,13 @@ model = torch.nn.Linear(64, 10)
 optimiser = torch.optim.SGD(model.parameters(), lr=0.5)
 
 peer = hearsay.join(model, optimiser)
-for _ in range(500):
-    batch = torch.randint(len(labels), (32,))
-    loss = torch.nn.functional.cross_entropy(model(inputs[batch]), labels[batch])
-    optimiser.zero_grad()
-    loss.backward()
-    optimiser.step()
-    peer.step(loss)  # averages after every training.local_steps calls
+for _ in peer.epochs(10):  # like range(10), but a stopped run can resume
+    for batch in torch.randint(len(labels), (50, 32)):
+        loss = torch.nn.functional.cross_entropy(model(inputs[batch]), labels[batch])
+        optimiser.zero_grad()
+        loss.backward()
+        optimiser.step()
+        peer.step(loss)  # averages after every training.local_steps calls
 peer.average()  # ends an unfinished round, so that the score is that of the saved model
 peer.log(accuracy=(model(x[is_test]).argmax(1) == y[is_test]).float().mean())
 peer.close()

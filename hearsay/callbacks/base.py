@@ -39,6 +39,7 @@ class BaseCallback:
         *,
         decides: bool,
         num_ranks: int,
+        has_checkpoint: bool,
         planned_steps: int | None = None,
         processor: object = None,
     ) -> Peer:
@@ -49,6 +50,7 @@ class BaseCallback:
             optimisers: Its optimisers.
             decides: Whether the trainer stops or chooses a model by a metric.
             num_ranks: The processes of the trainer.
+            has_checkpoint: Whether it continues from a checkpoint of its own.
             planned_steps: The length of its whole loop, if that is known.
             processor: Its tokenizer, if it has one.
         """
@@ -62,7 +64,7 @@ class BaseCallback:
         with explained():
             options = self._options_of_rank(model, num_ranks) if num_ranks > 1 else self._options
         # Trainers that decide by a metric wait for each other at every evaluation, so their steps may differ.
-        with joining_with(TrainerFacts(None if decides else planned_steps, processor)):
+        with joining_with(TrainerFacts(None if decides else planned_steps, processor, has_checkpoint)):
             peer = self.peer = join(model, optimisers, self._file, **options)
         if num_ranks > 1 and (position := shard_record().joined):  # the trainer splits the data itself
             shard_record().joined = Position(position.device, position.sharding)

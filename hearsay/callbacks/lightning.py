@@ -75,6 +75,7 @@ class LightningCallback(BaseCallback, Callback):
             trainer.optimizers,
             decides=bool(self._monitored),
             num_ranks=trainer.world_size,
+            has_checkpoint=bool(self._saved) or trainer.global_step > 0,
             planned_steps=_planned_steps(trainer),
         )
         has_average = any(kind.__name__ in _AVERAGING for one in callbacks for kind in type(one).__mro__)

@@ -86,6 +86,7 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
                 [given["optimizer"]],
                 decides=decides,
                 num_ranks=args.world_size,
+                has_checkpoint=state.global_step > 0,
                 planned_steps=state.max_steps,
                 processor=getattr(collator, "tokenizer", None) if processor is None else processor,
             )

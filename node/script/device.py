@@ -176,7 +176,7 @@ def _run_script(
         if not place.is_site:  # a site stores its model once, with the final score
             rounds.save = partial(save_parameters, model, participant.welcome, participant.files)
         if not ranks:
-            rounds.first_step = FirstStep(model.local_module, rounds.before_first_step)
+            rounds.first_step = FirstStep(model.local_module, rounds.before_first_step, arguments.leave)
             stack.callback(rounds.first_step.remove)
         ending: BaseException | None = None
         try:

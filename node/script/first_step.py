@@ -11,12 +11,17 @@ from node.script.checks.unshared import parameters_of
 from node.script.local_shards import local_shard
 from node.script.optimisers import is_empty_step
 from node.script.step_hooks import BEFORE_STEP, uncompiled
+from protocol.errors import BadInput
 
 
 class FirstStep:
     """Calls a function once, just before any optimiser first changes a module."""
 
-    def __init__(self, module: nn.Module, action: Callable[[], object]) -> None:
+    def __init__(
+        self, module: nn.Module, action: Callable[[], object], leave: Callable[[BadInput], None]
+    ) -> None:
+        """leave: ends the run if the action refuses the script, since no call of the peer encloses it."""
+        self._leave = leave
         self._module = module
         self._action = action
         self._thread = get_ident()
@@ -35,4 +40,7 @@ class FirstStep:
             self.has_come = True
             is_capturable = getattr(optimiser, "defaults", {}).get("capturable")
             if not (is_capturable and torch.cuda.is_available() and torch.cuda.is_current_stream_capturing()):
-                self._action()
+                try:
+                    self._action()
+                except BadInput as error:
+                    self._leave(error)

@@ -1,6 +1,6 @@
 """What a script gives to `hearsay.join`, and what it learns of its run."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Self
 
@@ -8,6 +8,7 @@ from pydantic import BaseModel
 
 from node.connecting import Session
 from node.control.supervisor import Supervisor
+from protocol.errors import BadInput
 from protocol.experiment.checks.traits import EXACT_AVERAGE, is_possible
 from protocol.experiment.participation import has_stale_clients, may_rest
 from protocol.experiment.sharding import Sharding
@@ -24,6 +25,8 @@ class JoinArguments:
     state_keys: Sequence[str]
     """The entries of the optimiser's state that are averaged."""
     num_samples: object
+    leave: Callable[[BadInput], None]
+    """Lets the peer leave the run, and raises the error."""
 
 
 class RunInfo(BaseModel, frozen=True):

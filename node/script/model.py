@@ -15,7 +15,7 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.model.frozen import Frozen
 from node.learning.model.names import WRAPPERS, parallel_wrappers, state_dict_names
 from node.learning.model.roles import Roles, find_roles, named_tensors
-from node.script.local_shards import is_sharded
+from node.script.local_shards import is_sharded, whole_of
 from node.script.optimiser_state import SECOND_MOMENTS, WEIGHTS, OptimiserState
 from node.script.snapshot import snapshot
 from node.workloads.pretrained.of_script import describe_pretrained
@@ -89,6 +89,10 @@ class ScriptModel(FlatModel):
         layer, name = self._places[number]
         tensor = layer._parameters.get(name) if type(layer._parameters) is dict else None  # getattr is slow
         return getattr(layer, name) if tensor is None else tensor
+
+    def count_writes(self) -> list[int]:
+        """Return torch's count of the writes to each averaged parameter, which `load_state_dict` raises."""
+        return [whole_of(self.shared_tensor(number))._version for number in range(len(self.roles.parameters))]
 
     def averages(self, tensor: torch.Tensor) -> bool:
         """Return whether a tensor is exchanged. One that the script has replaced may still be a view of x."""

@@ -3,6 +3,7 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from operator import gt
 from threading import Event
 from typing import Any
 
@@ -107,6 +108,7 @@ class ScriptRounds:
         """What such a device tells its neighbours before its first exchange."""
         self._new_forms: Forms = {}
         """The tensors in the state of a new peer."""
+        self._writes_at_join: list[int] = []
         self.first_step: FirstStep | None = None
         """It calls `before_first_step`, unless several ranks have to do so together."""
         self.save: Callable[[], object] = tuple
@@ -146,9 +148,13 @@ class ScriptRounds:
             self._begin_round()
             self._received = snapshot([self._model.x])[0] if has_returned else None
             self._new_forms = forms_of(self._state())
+            self._writes_at_join = self._model.count_writes()
 
     def before_first_step(self) -> None:
-        """Note that an optimiser is about to change the model for the first time."""
+        """Note that an optimiser is about to change the model for the first time; raises BadInput."""
+        # A loaded checkpoint may have the same values as the stored model.
+        if all(map(gt, self._model.count_writes(), self._writes_at_join)):
+            self.stored.watch.note_position()
         with suppress(Leave), self._heartbeat_thread, plain_torch():  # the next call of the peer raises it
             self._accept_loaded_weights()
             self._checks.before_first_step()
@@ -165,6 +171,7 @@ class ScriptRounds:
         """Count a local step; return whether it has ended a round."""
         if self._beginning and not (self.trains or self._steps.number) and self._checks.skips_steps:
             self.before_first_step()  # no optimiser will announce it in this round
+        self.stored.watch.require_position()  # a script may train without an optimiser
         self.stored.watch.has_stepped = True
         self._steps.add(loss, num_samples)
         self._after_step()
@@ -263,6 +270,7 @@ class ScriptRounds:
                 self._end_steps()
             meeting = self._calls.call(Call.EXACT if exact else Call.AVERAGE)
             self._steps.take_up()
+        self.stored.watch.add_average(self.rounds_done)
         return meeting
 
     def _drop_overrun(self) -> None:

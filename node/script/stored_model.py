@@ -18,6 +18,7 @@ from node.radio.packets import is_finite
 from node.script.epochs.stored import EpochFiles, StoredEpochs
 from node.script.model import ScriptModel
 from node.script.restart_watch import RestartWatch
+from node.script.trainer_facts import trainer_facts
 from protocol.errors import BadInput
 from protocol.host.notes import say, warn
 from protocol.host.storage.checksums import is_intact
@@ -78,11 +79,11 @@ class StoredModel:
         self.epochs.numbers = list(epochs)
         self._first = state["first"]
         self.allows_unaveraged = state.get("allows_unaveraged", True)
-        self._has_own_checkpoints = state["has_own_checkpoints"] and not epochs
+        may_load = trainer_facts().may_load_state and not epochs
+        self._has_own_checkpoints = state["has_own_checkpoints"] and may_load
         self.watch.load_state_dict(state.get("watch", {}))
-        if is_loaded := not epochs and self._has_loaded_weights(state):
-            self.watch.note_position()
-        else:
+        is_loaded = not epochs and self._has_loaded_weights(state)
+        if not is_loaded:
             self._found = state
         return StoredRounds(
             rounds=state["rounds"],
@@ -134,8 +135,6 @@ class StoredModel:
             self.epochs.lacks_common = True
         elif first:
             self.epochs.numbers = []
-        else:  # the neighbours end a loop that outlasts theirs
-            self.watch.note_position()
         if self._found:
             self._model.restore_(self._found["x"], self._found["tensors"])
 
@@ -157,8 +156,12 @@ class StoredModel:
             if found and has_own and found["rounds"] == first.stored.rounds:
                 self._model.restore_(found["x"], {})
             self._has_own_checkpoints |= first.stored.has_own_checkpoints
-            if first.stored.is_loaded:
-                self.watch.note_position()
+            if first.stored.rounds and not first.stored.is_loaded:
+                self.watch.expect_position(
+                    first.stored.rounds,
+                    self._welcome.experiment.training.nominal_local_steps,
+                    has_own_checkpoints=self._has_own_checkpoints,
+                )
             if not first.stored.epochs:
                 say(_describe(self._welcome.device, first.stored))
         if found and aggregation.kind == "none" and not self._has_own_checkpoints:
@@ -282,7 +285,4 @@ def _describe(device: int, stored: StoredRounds) -> str:
     line = f"device {device} continues from the model that was stored after {stored.rounds} rounds"
     if stored.has_own_checkpoints:
         return f"{line}; since the script saves the peer's state, peer.round is 0 until it loads that"
-    return (
-        f"{line}, without the optimiser's state, its schedule, corrections, or the position in the data; a "
-        "loop of your own should skip peer.round rounds, or use peer.epochs"
-    )
+    return f"{line}, without the optimiser's state, its schedule, corrections, or the position in the data"

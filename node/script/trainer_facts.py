@@ -13,6 +13,8 @@ class TrainerFacts(NamedTuple):
     """The length of the whole loop, if it is known and should be the same on all devices."""
     processor: object = None
     """The tokenizer of transformers, or whatever else prepares the model's inputs."""
+    may_load_state: bool = True
+    """False for a trainer that has loaded no checkpoint, and so continues at the stored round."""
 
 
 _facts = ContextVar[TrainerFacts]("trainer_facts")

@@ -166,11 +166,14 @@ model = torch.nn.Linear(256, 1, bias=False)
 own = pathlib.Path(f"own-{os.environ['HEARSAY_DEVICE']}.pt")
 optimiser = torch.optim.SGD(model.parameters(), lr=0.1)
 first = 0
-if "loads" in how:
+if how.startswith("loads"):
     model.load_state_dict(torch.load(own))
     first = 4
 with hearsay.join(model, optimiser) as peer:
     mark = pathlib.Path(f"waits-{peer.device}")
+    if how == "reloads":  # its own checkpoint has the values of the stored model
+        model.load_state_dict(model.state_dict())
+        first = 5
     if "reads" in how:
         assert peer.round == (0 if "loads" in how else 5)
         first += peer.round
@@ -197,7 +200,7 @@ with hearsay.join(model, optimiser) as peer:
     [
         ("reads", 8, []),
         ("reads, restarts", 8, ["learning rate has restarted"]),
-        ("unchanged", 13, ["learning rate has restarted", "seems to repeat"]),
+        ("reloads", 8, []),
         ("loads, reads", 9, []),
         ("reads, ended", 5, ["could take them: accuracy = 0.75"]),
     ],
@@ -217,6 +220,56 @@ def test_a_plain_loop_is_warned_only_if_it_resumes_wrongly(start, tmp_path, how,
     warnings = json.loads((tmp_path / "run/summary.json").read_text())["warnings"]
     assert len(warnings) == len(expected), warnings
     assert all(one in warnings_of(tmp_path) for one in expected)
+
+
+OVER_EPOCHS = """\
+import os, pathlib, torch, hearsay
+model = torch.nn.Linear(1, 1, bias=False)
+torch.nn.init.zeros_(model.weight)
+optimiser = torch.optim.SGD(model.parameters(), lr=1.0)
+loader, num_epochs = range(BATCHES), 5
+peer = hearsay.join(model, optimiser)
+mark = pathlib.Path(f"waits-{peer.device}")
+for epoch in range(num_epochs):
+    if epoch == 3 and not mark.exists():
+        mark.touch()
+        while True:
+            peer.mean(0)
+    for batch in loader:
+        model.weight.grad = -torch.ones(1, 1)
+        optimiser.step()
+        pathlib.Path("stepped").touch()
+        peer.step(1.0)
+    if len(loader) % 2:
+        peer.average()
+"""
+
+
+@pytest.mark.parametrize("num_batches", [4, 3], ids=["whole rounds", "average after each epoch"])
+def test_a_loop_that_would_begin_again_is_refused_with_a_line_that_continues_it(start, tmp_path, num_batches):
+    def stored():
+        return {file: file.read_bytes() for file in tmp_path.glob("run/checkpoints/*")}
+
+    script, loop = OVER_EPOCHS.replace("BATCHES", str(num_batches)), "for epoch in range(num_epochs):"
+    (tmp_path / "train.py").write_text(script)
+    command = (*LAUNCH, "--resume", "--set=training.local_steps=2", "--set=aggregation.correction=none")
+    process = start(*command)
+    wait_for_round_five(process, tmp_path)
+    process.send_signal(signal.SIGTERM)
+    finish(process, 143)
+    before = stored(), events(tmp_path / "run", "report")
+    (tmp_path / "stepped").unlink()
+    if num_batches == 3:  # it has stored no epoch
+        (tmp_path / "train.py").write_text(script.replace(loop, "for epoch in peer.epochs(num_epochs):"))
+    output = finish(start(*command), 2)
+    assert "Traceback" not in output
+    assert not (tmp_path / "stepped").exists()
+    assert (stored(), events(tmp_path / "run", "report")) == before
+    assert len(list(tmp_path.glob("run/device-?.safetensors"))) == 2
+    line = re.search("`(for epoch .*?)`", output)[1]
+    (tmp_path / "train.py").write_text(script.replace(loop, line))
+    finish(start(*command))
+    assert load_file(tmp_path / "run/device-0.safetensors")["weight"].item() == 5 * num_batches
 
 
 def test_a_run_without_its_models_fails_and_can_be_resumed(start, tmp_path):

@@ -42,6 +42,7 @@ def find_epoch(rounds: ScriptRounds, num_epochs: int, restored: list[str]) -> Re
         say(f"the script has rejoined the run, and continues after epoch {reached.epoch}")
         return reached
     if epochs.lacks_common:
+        rounds.stored.watch.note_position()
         warn(
             "the devices have stored no common epoch, so all continue from the newest model; the result will "
             "differ from that of an uninterrupted run"

@@ -74,6 +74,7 @@ class RankRounds:
     def __init__(self, link: RankLink, arguments: JoinArguments, terminated: Event) -> None:
         self._terminated = terminated
         self._link = link
+        self._end_with = arguments.leave
         self.open_epoch: tuple[int, int, int] | None = None
         self.group = link.group
         self._optimisers = unwrap(arguments.optimiser)
@@ -152,7 +153,7 @@ class RankRounds:
     @contextmanager
     def training(self) -> Iterator[None]:
         """Enclose the script's loop. After it, the other ranks follow until the device has left the run."""
-        first_step = FirstStep(self.tensors.module, self._before_first_step)
+        first_step = FirstStep(self.tensors.module, self._before_first_step, self._end_with)
         try:
             yield
         except BaseException as error:

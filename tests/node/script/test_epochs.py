@@ -45,7 +45,7 @@ def process(scheduler=None):
     optimiser = torch.optim.AdamW(model.parameters(), 0.1)
     model(torch.ones(2)).sum().backward()
     scheduler = scheduler and SCHEDULERS[scheduler](optimiser)
-    arguments = JoinArguments(model, optimiser, Score(), (), None)
+    arguments = JoinArguments(model, optimiser, Score(), (), None, pytest.fail)
     return SimpleNamespace(model=model, optimiser=optimiser, scheduler=scheduler, arguments=arguments)
 
 
@@ -197,7 +197,7 @@ def test_an_added_parameter_group_is_restored(method, is_joined, tmp_path):
     def begin():
         model = nn.Sequential(nn.Linear(2, 2), nn.Linear(2, 2))
         optimiser = torch.optim.AdamW(getattr(model[1], method)())
-        arguments = JoinArguments(model, optimiser if is_joined else None, Score(), (), None)
+        arguments = JoinArguments(model, optimiser if is_joined else None, Score(), (), None, pytest.fail)
         return SimpleNamespace(model=model, optimiser=optimiser, state=ProcessState(arguments, [optimiser]))
 
     first, second = begin(), begin()
