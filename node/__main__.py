@@ -258,25 +258,16 @@ def exit_code_of(run: Callable[[], int], program: str) -> int:
 
 
 def _fetch(experiment: Experiment) -> int:
-    """Download and unpack the experiment's image set, and its pretrained model, if it has them."""
-    if network := experiment.pretrained_network:
-        from node.workloads.pretrained.hub import locate
-
-        locate(network)
-    if not experiment.data.is_downloaded:
-        return 0
-    if experiment.data.kind == "shakespeare":
-        from node.workloads.language.text import fetch_shakespeare
-
-        say(fetch_shakespeare())
-        return 0
-    from node.workloads.images.catalogue import IMAGE_SETS
-    from node.workloads.images.fetch import fetch
+    """Download the experiment's data set and its pretrained model, if it has them."""
+    from node.workloads.downloads import fetch_data
+    from node.workloads.pretrained.hub import locate
 
     for number in _ends(signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     try:
-        say(fetch(IMAGE_SETS[experiment.data.kind]))
+        if network := experiment.pretrained_network:
+            locate(network)
+        fetch_data(experiment.data)
     except KeyboardInterrupt:
         say("interrupted; no partial file was kept")
         return EXIT_SIGNAL + signal.SIGINT

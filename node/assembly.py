@@ -1,5 +1,6 @@
 """A device with the built-in trainer: builds its components, and lets an `Agent` run the rounds."""
 
+import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass, replace
@@ -61,6 +62,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.participation import learners
 from protocol.experiment.sized import with_sizes
+from protocol.host.downloading import FETCHES
 from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
 from protocol.host.storage.opened_files import watch_device
@@ -136,6 +138,10 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
     processor = select_processor(welcome, session.place.torchrun)
     task = create_task(experiment.task, partial(fetch_teacher, session.coordinator, welcome, session.place))
 
+    if FETCHES in os.environ:  # after joining, so that heartbeats keep the others waiting
+        from node.workloads.downloads import fetch_data
+
+        fetch_data(experiment.data)
     data = load_agreed_data(session, welcome, task)
     allowance = None
     if record := session.gate.record:

@@ -12,7 +12,7 @@ MODULES = (
     "node.commands.describe",
     "node.device_options",
     "node.process",
-    "node.workloads.images.fetch",
+    "node.workloads.downloads",
     "protocol.host.output",
     "protocol.metrics",
     "protocol.stored.remembered_policy",

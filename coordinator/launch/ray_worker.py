@@ -3,13 +3,12 @@
 import os
 import subprocess
 import sys
-from pathlib import Path
 from tempfile import TemporaryFile
+
+from protocol.host.downloading import FETCHES
 
 PARTS = "parts"
 """Folder with the files of a run, in the current folder of each worker."""
-DATA = "data.toml"
-"""Experiment file there, if data have to be downloaded."""
 
 
 def run_device(device: int, url: str, key: str, has_gpu: bool) -> tuple[int, str]:
@@ -18,24 +17,18 @@ def run_device(device: int, url: str, key: str, has_gpu: bool) -> tuple[int, str
     key: content of a key file; empty: connections have no keys. has_gpu: whether Ray has reserved one.
     """
     # Without a reservation, newer versions of Ray leave all GPUs of the node visible.
-    variables = dict(os.environ) | ({} if has_gpu else {"CUDA_VISIBLE_DEVICES": ""})
+    variables = os.environ | {FETCHES: "1"} | ({} if has_gpu else {"CUDA_VISIBLE_DEVICES": ""})
     # The device dies with the worker, which Ray kills.
     node = ["setpriv", "--pdeathsig", "KILL", sys.executable, "-P", "-m", "node"]
     access = ["--key", "/dev/stdin"] if key else ["--insecure"]
-    commands = [[*node, "--coordinator", url, "--device", str(device), "--parts", PARTS, *access]]
-    if Path(DATA).exists():
-        commands.insert(0, [*node, "--fetch", DATA])
     with TemporaryFile() as output:
-        for command in commands:
-            ended = subprocess.run(  # noqa: S603
-                command,
-                input=key.encode(),
-                env=variables,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                check=False,
-            )
-            if ended.returncode:
-                break
+        ended = subprocess.run(  # noqa: S603
+            [*node, "--coordinator", url, "--device", str(device), "--parts", PARTS, *access],
+            input=key.encode(),
+            env=variables,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            check=False,
+        )
         output.seek(0)
         return ended.returncode, output.read().decode(errors="replace")

@@ -1,5 +1,6 @@
 """Downloads an image set, once for all devices of a machine."""
 
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from node.workloads.images.catalogue import ImageSet
 from node.workloads.images.files import data_folder, find, missing
 from node.workloads.images.store import cached_parts, find_all, unpack
 from protocol.errors import BadInput, RunError
+from protocol.host.downloading import wait_for_download
 from protocol.host.notes import say
 from protocol.host.storage.files import atomic_file, holding_lock
 
@@ -39,14 +41,14 @@ def download(image_set: ImageSet, folder: Path, *, base_url: str) -> None:
     deliver.
     """
     own = folder / image_set.folder
-    pooch.get_logger().setLevel("WARNING")
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        with holding_lock(folder):  # one process at a time downloads into it
+        with ExitStack() as stack:  # one process at a time downloads into the folder
+            wait_for_download(lambda: stack.enter_context(holding_lock(folder)))
             own.mkdir(exist_ok=True)
             try:
                 for name in wanted(image_set, folder):
-                    _download(base_url + name, own / name, md5=image_set.downloads[name])
+                    download_file(base_url + name, own / name, md5=image_set.downloads[name])
             finally:
                 if not any(own.iterdir()):
                     own.rmdir()
@@ -79,13 +81,13 @@ class Progress:
     close = reset
 
 
-def _download(url: str, file: Path, *, md5: str) -> None:
+def download_file(url: str, file: Path, *, md5: str) -> None:
     """Download into a temporary file, which replaces the final one once its checksum is right."""
     get = pooch.HTTPDownloader(
         progressbar=Progress(file.name), chunk_size=_CHUNK_BYTES, timeout=DOWNLOAD_TIMEOUT_WALL_S
     )
     with atomic_file(file) as draft:
-        get(url, str(draft), None)
+        wait_for_download(lambda: get(url, str(draft), None))
         if pooch.file_hash(str(draft), "md5") != md5:
             raise BadInput(f"{url}: wrong checksum, not MD5 {md5}; nothing was kept")
 

@@ -12,6 +12,7 @@ import numpy.typing as npt
 import pooch
 import requests
 
+from node.workloads.images.fetch import download_file
 from node.workloads.images.files import data_folder
 from protocol.errors import BadInput, RunError
 from protocol.host.storage.user_folders import expand_home
@@ -86,14 +87,20 @@ def shakespeare() -> Path:
 
 
 def fetch_shakespeare() -> str:
-    """Download and check the file unless it is there; return where it is. Raises RunError without network."""
+    """Download and check the file unless it is there; return where it is. Raises BadInput or RunError."""
     file = data_folder() / SHAKESPEARE
     try:
-        pooch.retrieve(SHAKESPEARE_URL, f"md5:{SHAKESPEARE_MD5}", fname=file.name, path=file.parent)
+        if not file.exists():
+            file.parent.mkdir(parents=True, exist_ok=True)
+            download_file(SHAKESPEARE_URL, file, md5=SHAKESPEARE_MD5)
+        elif pooch.file_hash(str(file), "md5") != SHAKESPEARE_MD5:
+            raise BadInput(f"{file}: wrong checksum, not MD5 {SHAKESPEARE_MD5}; move it away to download it")
     except requests.RequestException as error:
         raise RunError(
             f"{SHAKESPEARE_URL}: download failed ({type(error).__name__}); save the file as {file}"
         ) from error
+    except OSError as error:
+        raise BadInput(f"{file}: cannot be used ({error.strerror}); set HEARSAY_DATA") from error
     return f"shakespeare: {file}"
 
 

@@ -9,12 +9,14 @@ from time import monotonic
 from typing import Any
 from urllib.parse import quote
 
+import psutil
+
 from protocol.errors import BadInput, HearsayError
 from protocol.experiment.sections.learning import EncoderModel, Model
 from protocol.host.cgroup import free_memory_bytes
+from protocol.host.downloading import wait_for_download
 from protocol.host.extras import require_extra
 from protocol.host.notes import say
-from protocol.host.progress import report_progress
 from protocol.host.storage.cache import cache_folder
 
 CONFIG = "config.json"
@@ -49,11 +51,16 @@ def locate(model: Model) -> Path:
     if ((link := _link(model, model.revision)) / CONFIG).is_file():
         return link.resolve()
     try:
-        folder = _download(model)
+        folder = wait_for_download(lambda: _download(model))
     except BadInput:
         if (fetched := _fetched_by_others(model)) is None:
             raise
         return _checked(model, fetched)  # it may lack files, so it gets no link
+    except BaseException:  # the download's thread ends with the process, before it can remove its file
+        for file in psutil.Process().open_files():
+            if file.path.endswith(".incomplete"):
+                Path(file.path).unlink(missing_ok=True)
+        raise
     _checked(model, folder)
     for one in (link, _link(model, folder.name)):
         with suppress(OSError):  # a read-only cache, or another device was first
@@ -100,7 +107,7 @@ def _download(model: Model) -> Path:
         require_memory(model, sum(file.file_size or 0 for file in files))
         if num_bytes := sum(file.file_size or 0 for file in files if file.will_download):
             say(f"{name}: downloading {num_bytes / 1e6:,.0f} MB")
-        # In this thread, whose progress is a heartbeat. What breaks off has no configuration.
+        # The configuration comes last, since it marks a complete download.
         for file in sorted(files, key=lambda file: file.filename == CONFIG):
             path = hf_hub_download(name, file.filename, revision=file.commit_hash, tqdm_class=progress)
     except HearsayError:
@@ -147,7 +154,6 @@ def _progress(name: str) -> Any:  # noqa: ANN401
             self.counts_bytes, self.said_s = options.get("unit") == "B", monotonic()
 
         def update(self, n: float | None = 1) -> None:
-            report_progress()
             self.n += n or 0
             if self.counts_bytes and self.total and monotonic() - self.said_s >= PROGRESS_WALL_S:
                 self.said_s = monotonic()

@@ -22,6 +22,7 @@ from coordinator.launch.ray_worker import run_device
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load, with_parts_in
+from protocol.host.downloading import FETCHES
 from tests.support.runs import SMALL, alive, end_session, new_python, session, wait_until
 from tests.support.studies import PAPER, TUNED, assert_same_sweep, run_ids, write_paper_study, write_study
 
@@ -62,6 +63,14 @@ def test_device_sees_only_reserved_gpus(tmp_path, monkeypatch, has_gpu, visible)
     monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3")
     assert run_device(0, "", "", has_gpu) == (0, visible)
+
+
+def test_device_downloads_its_data_itself(tmp_path, monkeypatch):
+    """Only a device that has joined can tell the coordinator that its download advances."""
+    (tmp_path / "python").write_text(f'#!/bin/sh\necho "${FETCHES} $4"\n')
+    (tmp_path / "python").chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
+    assert run_device(0, "", "", has_gpu=False) == (0, "1 --coordinator\n")
 
 
 @pytest.mark.parametrize(

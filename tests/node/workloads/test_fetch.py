@@ -5,8 +5,9 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from hashlib import md5
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -15,7 +16,10 @@ from node.__main__ import main
 from node.workloads.images.fetch import download, fetch
 from node.workloads.images.files import find, read
 from node.workloads.images.store import open_images
+from node.workloads.language import text
 from protocol.errors import BadInput, RunError
+from protocol.host.progress import on_progress
+from protocol.host.storage.files import holding_lock
 from tests.support import ROOT
 from tests.support.image_files import archive, packed, small_cifar, small_fashion
 
@@ -131,6 +135,38 @@ def test_concurrent_downloads(mirror, folder):
         for each in downloads:
             each.result(WAIT_WALL_S)
     assert sorted(mirror.requested) == sorted(FASHION.downloads)
+
+
+def test_slow_download_reports_progress(mirror, folder):
+    """The server sends less than a chunk, and the rest only after a report."""
+    mirror.may_continue.clear()
+    with on_progress(lambda: mirror.half_sent.is_set() and mirror.may_continue.set()):
+        download(CIFAR, folder, base_url=mirror.url)
+    assert left_in(folder) == ["cifar-10/cifar-10-binary.tar.gz"]
+
+
+def test_waiting_for_another_download_reports_progress(mirror, folder):
+    with ExitStack() as other:
+        other.enter_context(holding_lock(folder))
+        with on_progress(other.close):
+            download(CIFAR, folder, base_url=mirror.url)
+    assert mirror.requested == [CIFAR.archive]
+
+
+def test_shakespeare_reports_progress_and_keeps_another_file(mirror, folder, monkeypatch):
+    mirror.files["input.txt"] = b"To be, or not to be"
+    monkeypatch.setattr(text, "SHAKESPEARE_URL", f"{mirror.url}input.txt")
+    monkeypatch.setattr(text, "SHAKESPEARE_MD5", md5(mirror.files["input.txt"]).hexdigest())  # noqa: S324
+    mirror.may_continue.clear()
+    with on_progress(mirror.may_continue.set):
+        text.fetch_shakespeare()
+    text.fetch_shakespeare()
+    assert text.shakespeare().read_bytes() == mirror.files["input.txt"]
+
+    text.shakespeare().write_bytes(b"mine")
+    with pytest.raises(BadInput, match="wrong checksum"):
+        text.fetch_shakespeare()
+    assert (text.shakespeare().read_bytes(), mirror.requested) == (b"mine", ["input.txt"])
 
 
 def test_wrong_checksum_is_refused(mirror, folder):

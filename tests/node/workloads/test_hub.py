@@ -1,6 +1,7 @@
 """Downloads by the hub's real client, from a hub in memory."""
 
 from hashlib import sha256
+from threading import Event
 
 import httpx2
 import pytest
@@ -10,6 +11,7 @@ from huggingface_hub.utils import _http
 from node.workloads.pretrained import hub
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model
+from protocol.host.progress import on_progress
 
 MODEL = Model(kind="pretrained", name="owner/model")
 FILES = {"config.json": b"{}", "model.safetensors": bytes(2_000_000), "own.py": b"1", "weights.bin": b"2"}
@@ -19,6 +21,10 @@ class Hub:
     """Has one model."""
 
     commit, is_reachable, num_requests = "a" * 40, True, 0
+
+    def __init__(self):
+        self.has_begun, self.may_continue = Event(), Event()
+        self.may_continue.set()
 
     def __call__(self, request):
         self.num_requests += 1
@@ -38,7 +44,17 @@ class Hub:
             return httpx2.Response(200, json={"id": MODEL.name, "sha": self.commit})
         content = FILES[path.rpartition("/")[2]]
         headers = {"X-Repo-Commit": self.commit, "ETag": sha256(content).hexdigest()}
-        return httpx2.Response(200, content=content, headers=headers)
+        headers["Content-Length"] = str(len(content))
+        return httpx2.Response(
+            200, content=self._send(content) if request.method == "GET" else b"", headers=headers
+        )
+
+    def _send(self, content):
+        yield content[:1]
+        if len(content) > 1000:
+            self.has_begun.set()
+            assert self.may_continue.wait(60)
+        yield content[1:]
 
 
 @pytest.fixture
@@ -62,6 +78,26 @@ def test_one_download_with_progress_and_without_code(remote, monkeypatch, capsys
     assert hub.locate(MODEL.model_copy(update={"revision": "a" * 40})) == folder
     assert not remote.num_requests
     assert hub.revision_of(MODEL.model_copy(update={"revision": "b" * 40})) == "b" * 40
+
+
+def test_progress_is_reported_before_the_first_chunk_is_complete(remote):
+    remote.may_continue.clear()
+    with on_progress(lambda: remote.has_begun.is_set() and remote.may_continue.set()):
+        assert (hub.locate(MODEL) / hub.WEIGHTS).read_bytes() == FILES[hub.WEIGHTS]
+
+
+def test_an_interrupt_leaves_no_partial_file(remote, tmp_path):
+    def interrupt():
+        if remote.has_begun.is_set():
+            assert list(tmp_path.rglob("*.incomplete"))
+            raise KeyboardInterrupt
+
+    remote.may_continue.clear()
+    with pytest.raises(KeyboardInterrupt), on_progress(interrupt):
+        hub.locate(MODEL)
+    assert not list(tmp_path.rglob("*.incomplete"))
+    remote.may_continue.set()
+    assert (hub.locate(MODEL) / hub.WEIGHTS).read_bytes() == FILES[hub.WEIGHTS]
 
 
 def test_without_a_network_the_cache_of_other_programs_serves(remote):
