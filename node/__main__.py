@@ -101,7 +101,7 @@ def create_parser() -> argparse.ArgumentParser:
         "--try-gpu",
         metavar="N",
         type=int,
-        help="run a test computation on GPU N; the exit code is 1 if that fails",
+        help="compute on GPU N, and print its name and memory; the exit code is 1 if that fails",
     )
     what.add_argument(
         "--generate",
@@ -321,8 +321,7 @@ def _try_gpu(number: int) -> int:
         raise BadInput(f"--try-gpu {number}: not the number of a GPU; use 0 or more")
     from node.host.gpu_trial import try_gpu
 
-    try_gpu(number)
-    return 0
+    return _print(try_gpu(number).model_dump_json())
 
 
 def _print(answer: str) -> int:

@@ -33,7 +33,7 @@ from protocol.host.progress import on_progress
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.host.threads import start_thread
 from protocol.radio.packet_errors import PacketErrorTable
-from protocol.wire.node_calls import Description, Sizes, Survey, WorkerTrial
+from protocol.wire.node_calls import Description, Measurement, Survey
 
 NODE = "node"
 """The module that answers."""
@@ -81,14 +81,14 @@ def check(experiment: Experiment) -> bool:
     )
 
 
-def measure(experiment: Experiment, interrupt: Interrupt | None = None) -> tuple[bool, Sizes | None]:
-    """Return the result of `check`, and the sizes of model and data if they are known."""
-    return _read(tuple[bool, Sizes | None], "--measure", experiment, _measuring_wall_s(experiment), interrupt)
+def measure(experiment: Experiment, interrupt: Interrupt | None = None) -> Measurement:
+    """Do as `check` does; return the sizes of model and data if known, and whether there are GPUs."""
+    return _read(Measurement, "--measure", experiment, _measuring_wall_s(experiment), interrupt)
 
 
-def measure_for_workers(experiment: Experiment, interrupt: Interrupt | None = None) -> WorkerTrial:
-    """Return the sizes of `measure`, and any state that the devices of a worker would share."""
-    return _read(WorkerTrial, "--measure-for-workers", experiment, _measuring_wall_s(experiment), interrupt)
+def measure_for_workers(experiment: Experiment, interrupt: Interrupt | None = None) -> Measurement:
+    """Return the result of `measure`, and any state that the devices of a worker would share."""
+    return _read(Measurement, "--measure-for-workers", experiment, _measuring_wall_s(experiment), interrupt)
 
 
 def _measuring_wall_s(experiment: Experiment) -> float:

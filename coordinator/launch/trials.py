@@ -22,7 +22,14 @@ def trial_key(experiment: Experiment) -> object:
     training = experiment.training.model_copy(update={"learning_rate": 0.0})
     sections = sorted({"data", "model", "task", "privacy", *by_section(parts)} - {"training"})
     settings = tuple(getattr(experiment, section) for section in sections)
-    return experiment.devices, experiment.folder, training, settings, code_hash(parts)
+    return (
+        experiment.devices,
+        experiment.folder,
+        experiment.may_use_gpus,
+        training,
+        settings,
+        code_hash(parts),
+    )
 
 
 class Trials:

@@ -109,13 +109,9 @@ def survey_for_placement(experiment: Experiment) -> Survey:
         num_test=0,
         torch=str(torch.__version__),
         torch_cuda=torch.version.cuda or "",
-        num_gpus=_count_gpus(),
+        num_gpus=torch.cuda.device_count(),
         why_no_gpus=why_no_gpus(),
     )
-
-
-def _count_gpus() -> int:
-    return 0 if why_no_gpus() else torch.cuda.device_count()
 
 
 def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Survey:
@@ -124,7 +120,7 @@ def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Surv
             samples.activation_bytes()
         except Exception:  # noqa: BLE001  # a custom task may call its model in another way
             samples = replace(samples, example=None)
-    num_gpus = _count_gpus()
+    num_gpus = torch.cuda.device_count()
     network = experiment.pretrained_network
     has_plain_attention = num_gpus and experiment.training.precision == "float32"
     return Survey(

@@ -11,6 +11,7 @@ import torch
 from torch.nn.functional import conv2d
 
 from protocol.errors import RunError
+from protocol.wire.node_calls import GpuTrial
 
 TRIAL_WALL_S = 60.0
 END_WALL_S = 0.5
@@ -36,17 +37,26 @@ def why_no_gpus() -> str:
     return ""
 
 
-def try_gpu(number: int) -> None:
-    """Compute a gradient on a GPU and on the CPU; raises RunError unless both agree."""
+def try_gpu(number: int) -> GpuTrial:
+    """Describe a GPU after computing a gradient on it; raises RunError unless that equals the CPU's."""
     if why := why_no_gpus():
         raise RunError(why)
     try:
         torch.cuda.set_device(number)
+        free_bytes, total_bytes = torch.cuda.mem_get_info(number)
+        gpu = torch.cuda.get_device_properties(number)
         found = _gradient(torch.device("cuda", number))
     except Exception as error:  # torch raises several kinds, of which some are no RuntimeError
         raise RunError(str(error).strip().partition("\n")[0] or type(error).__name__) from error
     if not torch.allclose(found, _gradient(torch.device("cpu")), rtol=TOLERANCE):
         raise RunError("its gradient differs from that of the CPU")
+    return GpuTrial(
+        name=gpu.name,
+        uuid=f"GPU-{gpu.uuid}",
+        free_bytes=free_bytes,
+        total_bytes=total_bytes,
+        shares_memory=bool(gpu.is_integrated),
+    )
 
 
 @cache

@@ -32,7 +32,7 @@ from coordinator.launch.resources import gpus
 from tests.support import gpu
 gpu.install(pytest.MonkeyPatch())
 real = gpus.TRIAL
-gpus.TRIAL = dataclasses.replace(real, words=("true",))  # a new Python would not have the stand-in
+gpus.TRIAL = dataclasses.replace(real, words=gpu.PASSES_TRIAL)  # a new Python would not have the stand-in
 """
 NOTES_WAITS = """\
 import os, pathlib, torch, types
@@ -374,7 +374,7 @@ def test_doctor_trains_on_gpus(host, gpu_shell, monkeypatch):
         return stderr if code else ""
 
     monkeypatch.setattr(gpu_runs, "run_once", run_once)
-    gpus = [Gpu(k, f"GPU-{k}", "580.0", 2**33, 2**33, "Stand-in", is_exclusive=k == 1) for k in range(2)]
+    gpus = [Gpu(k, f"GPU-{k}", 2**33, 2**33, "Stand-in", is_exclusive=k == 1) for k in range(2)]
     findings = list(gpu_runs.check_gpus(Seen(tuple(gpus)), SURVEY, "", Interrupt()))
     assert [(one.check, one.status) for one in findings] == [
         (check, "green") for check in ("versions", "cpu", "gpu 0", "gpu 1", "cnn", "nccl")

@@ -27,12 +27,12 @@ from hearsay.cli.fleet.join import join
 from hearsay.cli.run import resume, run
 from hearsay.terminal.live_view import LiveView
 from node.__main__ import main
-from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.files.resolve import parse
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.workers import worker_of
 from protocol.host.loss import UNKNOWN_EXIT
 from protocol.host.system import has_output_in
+from protocol.wire.node_calls import Measurement
 from tests.simulation import invariants
 from tests.simulation.fleet import Fleet
 from tests.simulation.kernel import running
@@ -162,7 +162,7 @@ class Local(Coordinated):
         super().__init__(plan)
         self.substitutes |= {
             fork_server.fork: self._fork,
-            measure: lambda experiment, _: (is_per_device(experiment.data.file), None),
+            measure: lambda *_: Measurement(sizes=None),
             fork_server.OrphanedProcess: lambda pid: Child(self.world.processes[pid], is_adopted=True),
             has_output_in: lambda pid, _: self.world.processes[pid].is_alive,
         }

@@ -35,6 +35,9 @@ TRAINS = "the stand-in trains on GPU "
 NVIDIA_SMI = "#!/bin/sh\n" + "".join(
     f'echo "{k}, GPU-{k}, 580.0, 80000, 81920, Default, [N/A], Stand-in"\n' for k in range(NUM_GPUS)
 )
+_TRIAL = '{"name": "Stand-in", "uuid": "GPU-%s", "free_bytes": 83886080000, "total_bytes": 85899345920}'
+PASSES_TRIAL = ("printf", _TRIAL)
+"""Replaces `python -m node --try-gpu`."""
 
 _ONLY_FIRST_COUNTS = {
     "copy_",
@@ -261,7 +264,8 @@ def on_device(device):
 
 
 def _properties(device):
-    return SimpleNamespace(name="Stand-in", uuid=_named(device).index)
+    device = torch.device("cuda", device) if isinstance(device, int) else device
+    return SimpleNamespace(name="Stand-in", uuid=_named(device).index, is_integrated=0)
 
 
 def _seed_all(seed):
@@ -290,6 +294,7 @@ def install(patch):
         "is_bf16_supported": lambda: True,
         "current_device": lambda: _thread.gpu,
         "current_stream": lambda gpu=None: SimpleNamespace(synchronize=_synchronise),
+        "mem_get_info": lambda gpu=None: (80_000 * 2**20, 81_920 * 2**20),
         "memory_reserved": lambda gpu=None: 0,
         "cudart": lambda: SimpleNamespace(cudaHostRegister=lambda *_: NOT_SUPPORTED),
         "manual_seed_all": _seed_all,

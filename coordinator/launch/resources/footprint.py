@@ -130,11 +130,14 @@ class Footprint:
         return tuple(common + sum(own[first : first + size]) for first in range(0, len(own), size))
 
 
-def footprint(experiment: Experiment, survey: Sizes | None) -> Footprint:
+def footprint(experiment: Experiment, survey: Sizes | None, *, on_gpus: bool = False) -> Footprint:
     """Estimate what a run needs; survey: the answer of a device, None if no device could be surveyed.
 
+    on_gpus: whether GPUs hold the activations and all kept vectors but the one that the host builds.
     Raises BadInput if the graph cannot be built.
     """
+    if survey and on_gpus:
+        survey = survey.model_copy(update={"activation_bytes": 0})
     experiment = with_method(experiment, survey.method if isinstance(survey, Survey) else None)
     experiment = on_this_host(experiment)
     degrees, size = _degrees(experiment), worker_size(experiment)
@@ -157,9 +160,9 @@ def footprint(experiment: Experiment, survey: Sizes | None) -> Footprint:
         else 0,
         shared_bytes=COORDINATOR_BYTES + torch_bytes + _mapped_bytes(experiment, survey) + frozen_bytes,
         frozen_bytes=frozen_bytes,
-        forked_bytes=FORKED_BYTES,
+        forked_bytes=FORKED_BYTES + CUDA_HOST_BYTES * on_gpus,
         cuda_bytes=(CUDA_BUILD_BYTES + CUDA_HOST_BYTES) * experiment.resources.requests_gpus,
-        device_bytes=_device_bytes(experiment, survey, degrees, size) if survey else None,
+        device_bytes=_device_bytes(experiment, survey, degrees, size, on_gpus=on_gpus) if survey else None,
         peak_bytes=device_peak_bytes(experiment, survey, degrees) if survey else 0,
         disk_bytes=_disk_bytes(experiment, survey, links) if isinstance(survey, Survey) else None,
     )
@@ -217,7 +220,7 @@ def degrees_for_memory(experiment: Experiment, graph: DeviceGraph, rounds: Round
 
 
 def _device_bytes(
-    experiment: Experiment, survey: Sizes, degrees: Sequence[int], size: int
+    experiment: Experiment, survey: Sizes, degrees: Sequence[int], size: int, *, on_gpus: bool = False
 ) -> tuple[int, ...]:
     """Return the memory of the data of each device, without its process, which has size devices."""
     layout = frame_layout(experiment, survey.num_parameters)
@@ -229,6 +232,7 @@ def _device_bytes(
         FLOAT32_BYTES
         * survey.num_parameters
         * _num_vectors(experiment, device, degree, in_buckets=in_buckets)
+        - FLOAT32_BYTES * survey.num_parameters * (num_kept_vectors(experiment, degree) - 1) * on_gpus
         + survey.local_bytes * num_kept_vectors(experiment, 0)
         + min(frame * _num_frames(experiment, degree, size), most_bytes)
         + survey.sample_bytes * num_samples

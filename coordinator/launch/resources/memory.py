@@ -1,10 +1,19 @@
 """Whether the devices, the graph and the trace of a run fit into the memory of this host."""
 
+from collections.abc import Sequence
 from math import pi
 
 from coordinator.launch.describe import fetch, measure_for_workers, survey
-from coordinator.launch.resources.footprint import FORKED_BYTES, footprint, run_limit_bytes, trace_bytes
+from coordinator.launch.resources.footprint import (
+    CUDA_HOST_BYTES,
+    FORKED_BYTES,
+    footprint,
+    run_limit_bytes,
+    trace_bytes,
+)
+from coordinator.launch.resources.gpus import Gpu
 from coordinator.launch.resources.host_share import usable_cores
+from coordinator.launch.resources.placement import capacity, fits_in_workers
 from coordinator.launch.resources.workers import (
     IN_WORKERS,
     clients_remedy,
@@ -17,10 +26,11 @@ from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.workers import with_worker_size, worker_size
+from protocol.host import memory
 from protocol.host.memory import memory_shortage, require_free_memory
 from protocol.host.notes import note
 from protocol.host.system import raise_descriptor_limit
-from protocol.wire.node_calls import Sizes
+from protocol.wire.node_calls import Sizes, Survey
 
 LARGE_FLEET = 100
 """Devices from which the memory of their processes matters."""
@@ -30,19 +40,33 @@ LINK_BYTES = 1200
 """Memory of the coordinator for a link of the graph, measured on a complete graph."""
 
 
-def why_no_processes(experiment: Experiment, sizes: Sizes | None) -> str:
-    """Return why a process per device does not fit on this host; empty if it does, as far as is known."""
-    run = footprint(experiment, sizes)
-    needed_bytes = run.memory_bytes if sizes else run.shared_bytes + run.num_processes * run.forked_bytes
+def why_no_processes(experiment: Experiment, sizes: Sizes | None, gpus: Sequence[Gpu] = ()) -> str:
+    """Return why a process per device does not fit on this host; empty if it does, as far as is known.
+
+    gpus: those that the run may use. They count if its devices fit on them, in processes or in workers.
+    """
     subject = f"{experiment.devices} devices with a process each would"
-    if shortage := memory_shortage(needed_bytes):
-        return f"{subject} {shortage}"
+    if (
+        gpus
+        and isinstance(sizes, Survey)
+        and not sizes.why_no_gpus
+        and fits_in_workers(experiment, gpus, sizes)
+    ):
+        if problem := capacity(experiment, gpus, sizes, memory.free_memory_bytes()).problem:
+            return f"with a process each, {problem}"
+    else:
+        run = footprint(experiment, sizes)
+        needed_bytes = run.memory_bytes if sizes else run.shared_bytes + run.num_processes * run.forked_bytes
+        if shortage := memory_shortage(needed_bytes):
+            return f"{subject} {shortage}"
     if coordinator_descriptors(experiment) > (limit := raise_descriptor_limit()):
         return f"{subject} exceed the limit of {limit} open files"
     return ""
 
 
-def require_memory(experiment: Experiment, sizes: Sizes, wanted_files: int = 0) -> None:
+def require_memory(
+    experiment: Experiment, sizes: Sizes, wanted_files: int = 0, *, on_gpus: bool = False
+) -> None:
     """Raise BadInput if the devices cannot fit; warn if they may not.
 
     wanted_files: the open files of larger workers, if only their limit has prevented these.
@@ -53,12 +77,12 @@ def require_memory(experiment: Experiment, sizes: Sizes, wanted_files: int = 0) 
     if model.is_pretrained:
         where = f"model.name = {model.name}"
         lighter = {"all": "model.train = lora", "lora": "model.train = head"}.get(model.train, lighter)
-    elif worker_size(experiment) == 1 and experiment.devices >= LARGE_FLEET:
+    elif worker_size(experiment) == 1 and (on_gpus or experiment.devices >= LARGE_FLEET):
         lighter = IN_WORKERS
     if wanted_files:
         lighter = f"workers, which need {wanted_files} open files (ulimit -Hn is {raise_descriptor_limit()})"
     require_free_memory(
-        footprint(experiment, sizes).memory_bytes,
+        footprint(experiment, sizes, on_gpus=on_gpus).memory_bytes,
         f"{where}: {experiment.devices} devices",
         f"use fewer devices, a smaller training.batch_size, or {lighter}{clients_remedy(experiment)}",
     )
@@ -76,12 +100,13 @@ def study_limit_bytes(experiment: Experiment, trials: Trials, *, chooses_workers
     return run_limit_bytes(experiment, footprint(experiment, found))
 
 
-def suggest_workers(experiment: Experiment) -> None:
+def suggest_workers(experiment: Experiment, *, on_gpus: bool = False) -> None:
     """Name the setting that saves the processes of a large fleet, if the experiment can use it."""
     is_large = experiment.devices >= min(LARGE_FLEET, max(MANY_DEVICES, 2 * usable_cores()))
     if is_large and worker_size(experiment) == 1 and not why_own_processes(experiment):
+        taken_bytes = experiment.devices * (FORKED_BYTES + CUDA_HOST_BYTES * on_gpus)
         note(
-            f"{experiment.devices} processes take about {experiment.devices * FORKED_BYTES / 1e9:.1f} GB "
+            f"{experiment.devices} processes take about {taken_bytes / 1e9:.1f} GB "
             f"without their data; set {IN_WORKERS} for the same results with less memory and CPU time"
         )
 

@@ -4,7 +4,7 @@ import os
 from collections.abc import Mapping
 
 from coordinator.control.interrupt import Interrupt
-from coordinator.launch.describe import survey
+from coordinator.launch.describe import survey_for_placement
 from coordinator.launch.resources.footprint import (
     COORDINATOR_BYTES,
     FLOAT32_BYTES,
@@ -12,8 +12,8 @@ from coordinator.launch.resources.footprint import (
     FORKED_BYTES,
     footprint,
 )
-from coordinator.launch.resources.gpus import query_gpus
-from coordinator.launch.resources.placement import candidates, place
+from coordinator.launch.resources.gpus import query_gpus, tried
+from coordinator.launch.resources.placement import candidates, place_run
 from hearsay.cli.bench.cases import Case, Request
 from hearsay.cli.bench.models import NUM_FEATURES, QUICKSTART, hidden_layers, num_parameters
 from protocol.errors import BadInput
@@ -35,14 +35,16 @@ def require_capacity(request: Request, interrupt: Interrupt, *, is_local: bool) 
         _require_memory(request, is_local=is_local)
     on_gpus = {case: wanted for case, wanted in request.experiments.items() if case.needs_gpus}
     if on_gpus and is_local:
-        seen = query_gpus(os.environ, interrupt)
+        listed = query_gpus(os.environ, interrupt)
         for case, wanted in on_gpus.items():
+            found = None if wanted.has_script else survey_for_placement(wanted, interrupt)
+            seen = tried(wanted, listed, found, interrupt) if found else listed
             chosen = candidates(wanted, seen)
             if not chosen:
                 raise BadInput(f"--processor gpu: this host has no GPU ({seen.why}); use --processor cpu")
-            if request.is_built_in:
+            if found and request.is_built_in:
                 try:
-                    place(wanted, chosen, survey(wanted))
+                    place_run(wanted, chosen, found)
                 except BadInput as error:
                     raise BadInput(f"{case}: {error}") from error
 

@@ -7,6 +7,7 @@ from hearsay.cli.doctor.finding import MIB, Finding, size
 from hearsay.cli.doctor.launchers import HERE, ON_THIS_MACHINE
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import num_workers
+from protocol.host.memory import TOLERANCE
 
 DEVICES_PER_CORE = 32
 """Most devices per core that have been tested."""
@@ -47,7 +48,7 @@ def memory(machine: Machine, run: Footprint) -> Finding:
     fewer = f", or use at most {fits} devices" if fits else ""
     if run.worker_size == 1 and 2 * run.devices * run.forked_bytes > need:
         more = f"set {IN_WORKERS}, {more}"
-    if need > there:
+    if need > TOLERANCE * there:  # as in `hearsay run`, which only warns below that
         return Finding(check="memory", status="red", found=found, remedy=more + fewer, stops=HERE, fits=fits)
     if need * ESTIMATE_TOLERANCE > there:
         remedy = f"the estimate may be wrong by a factor of {ESTIMATE_TOLERANCE}; {more}"

@@ -2,14 +2,16 @@
 
 import os
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.describe import packet_error_tables
 from coordinator.launch.launcher import require_zmq
 from coordinator.launch.resources.footprint import Footprint, footprint
-from coordinator.launch.resources.gpus import query_gpus
+from coordinator.launch.resources.gpus import query_gpus, tried
 from coordinator.launch.resources.memory import why_no_processes
+from coordinator.launch.resources.placement import candidates
 from coordinator.launch.resources.workers import in_workers, why_own_processes
 from coordinator.network.network import lay_out
 from coordinator.results.models import Frozen
@@ -20,6 +22,7 @@ from hearsay.cli.doctor.gpu_runs import check_gpus
 from hearsay.cli.doctor.launchers import INSTALLED, NAMES, ON_THIS_MACHINE, Launcher
 from hearsay.cli.doctor.probe import ask_with_survey, probe, read_survey
 from hearsay.cli.doctor.trial import trial
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.workers import with_worker_size, worker_size
@@ -73,20 +76,37 @@ def examine(
     facts = probe(experiment, out, interrupt, launcher)
     diagnosis = diagnose(experiment, facts, footprint(experiment, facts.survey), launcher)
     may_switch = is_placement_open and launcher == "local" and not why_own_processes(experiment)
-    if may_switch and not diagnosis.starts and why_no_processes(experiment, facts.survey):
-        together = in_workers(experiment)
-        if diagnose(together, facts, footprint(together, facts.survey)).starts:
-            found = "a process per device does not fit, so hearsay run puts the devices into workers"
-            findings = (*diagnosis.findings, Finding(check="workers", status="green", found=found))
-            launchers = diagnosis.launchers | {"local": ()}
-            return diagnosis.model_copy(update={"starts": True, "launchers": launchers, "findings": findings})
-    return diagnosis
+    reason = _why_workers(experiment, facts) if may_switch else ""
+    if not reason:
+        return diagnosis
+    together = in_workers(experiment)
+    local = diagnose(together, facts, footprint(together, facts.survey))
+    # Other launchers keep the processes, so the checks that stop them remain.
+    findings = {one.check: one for one in local.findings}
+    findings |= {one.check: one for one in diagnosis.findings if local.starts and set(one.stops) - {"local"}}
+    found = f"{reason}, so hearsay run puts the devices into workers"
+    findings["workers"] = Finding(check="workers", status="green", found=found)
+    launchers = diagnosis.launchers | {"local": local.launchers["local"]}
+    return local.model_copy(update={"launchers": launchers, "findings": tuple(findings.values())})
+
+
+def _why_workers(experiment: Experiment, facts: Facts) -> str:
+    """Return why a run whose placement is open chooses workers; empty if it keeps a process per device."""
+    if experiment.data.clients:
+        return "data.clients is set"
+    with suppress(BadInput):  # the check of GPUs reports it
+        gpus = candidates(experiment, facts.graphics) if experiment.may_use_gpus else ()
+        return why_no_processes(experiment, facts.survey, gpus)
+    return ""
 
 
 def examine_gpus(interrupt: Interrupt) -> Diagnosis:
     """Train on the GPUs of this machine; raises Interrupted after a signal."""
-    survey, fault = read_survey(ask_with_survey(load(QUICKSTART), {}, interrupt))
-    findings = tuple(check_gpus(query_gpus(os.environ, interrupt), survey, fault, interrupt))
+    quickstart, seen = load(QUICKSTART), query_gpus(os.environ, interrupt)
+    survey, fault = read_survey(ask_with_survey(quickstart, {}, interrupt))
+    if survey:
+        seen = tried(quickstart, seen, survey, interrupt)
+    findings = tuple(check_gpus(seen, survey, fault, interrupt))
     return Diagnosis(
         experiment="gpus",
         devices=2,
@@ -129,7 +149,7 @@ def _findings(experiment: Experiment, facts: Facts, run: Footprint) -> Iterator[
     yield trial(facts.trial_fault)
     yield capacity.system(machine)
     yield software.data(experiment, survey, facts.data_folder)
-    yield capacity.memory(machine, run)
+    yield capacity.memory(machine, _on_gpus(experiment, facts) or run)
     yield capacity.cores(machine, experiment)
     yield capacity.processes(machine, run)
     yield capacity.descriptors(machine, run)
@@ -142,6 +162,14 @@ def _findings(experiment: Experiment, facts: Facts, run: Footprint) -> Iterator[
     yield containers.compose(facts.docker)
     if (finding := containers.containers(facts.docker, run)) is not None:
         yield finding
+
+
+def _on_gpus(experiment: Experiment, facts: Facts) -> Footprint | None:
+    """Return the footprint of the run if `hearsay run` places it on GPUs."""
+    with suppress(BadInput):  # the check of GPUs reports it
+        if (placed := software.placement(experiment, facts.survey, facts.graphics)) and placed.uses_gpus:
+            return footprint(with_worker_size(experiment, placed.worker_size), facts.survey, on_gpus=True)
+    return None
 
 
 def _on_cluster(

@@ -68,14 +68,13 @@ def check_gpus(seen: Seen, survey: Survey | None, fault: str, interrupt: Interru
     """Yield the versions, and a finding for each run; fault: why there is no survey. Raises Interrupted."""
     versions = [describe_versions(), describe_machine()]
     if survey:
-        driver = seen.gpus[0].driver if seen.gpus else "none"
         versions.insert(
-            1, f"CUDA {survey.torch_cuda or 'none'}, NCCL {survey.torch_nccl or 'none'}, driver {driver}"
+            1, f"CUDA {survey.torch_cuda or 'none'}, NCCL {survey.torch_nccl or 'none'}, driver {seen.driver}"
         )
     versions += [f"{name}={value}" for name, value in os.environ.items() if name.startswith("NCCL_")]
     yield Finding(check="versions", status="green", found="; ".join(versions))
     if not seen.gpus:
-        remedy = "install or load the NVIDIA driver, so that nvidia-smi lists a GPU"
+        remedy = "install or load the NVIDIA driver"
         remedy += ", and install a build of torch with CUDA" if survey and not survey.torch_cuda else ""
         yield Finding(check="gpus", status="red", found=f"none ({seen.why})", remedy=remedy)
     elif survey is None:

@@ -62,7 +62,7 @@ def probe(
     survey, fault = read_survey(answers)
     seen = parse_gpus(answers.get("gpus"), os.environ)
     if survey and experiment.may_use_gpus:
-        seen = replace(seen, gpus=tried(seen.gpus, survey.num_gpus, interrupt))
+        seen = tried(experiment, seen, survey, interrupt)
     return Facts(
         machine=probe_machine(Path("/")),
         software=software,

@@ -1,8 +1,9 @@
 """Checks of software: Python, packages, a device process, data, GPUs, torchrun."""
 
+from math import inf
+
 from coordinator.launch.resources.gpus import Seen
-from coordinator.launch.resources.placement import candidates, need_of, place
-from coordinator.launch.resources.workers import on_this_host
+from coordinator.launch.resources.placement import Placement, candidates, capacity, place_run
 from hearsay.cli.doctor.facts import Folder, Package, Software
 from hearsay.cli.doctor.finding import Finding, size
 from hearsay.cli.doctor.launchers import INSTALLED
@@ -10,7 +11,7 @@ from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.workers import worker_size
+from protocol.experiment.workers import with_worker_size
 from protocol.host.extras import install_command
 from protocol.wire.node_calls import Survey
 
@@ -93,15 +94,19 @@ def data(experiment: Experiment, survey: Survey | None, folder: Folder | None) -
     return Finding(check="data", status="yellow", found=found, remedy=remedy)
 
 
+def placement(experiment: Experiment, survey: Survey | None, seen: Seen) -> Placement | None:
+    """Return where `hearsay run` places the devices; None without GPUs or a survey. Raises BadInput."""
+    chosen = candidates(experiment, seen if experiment.may_use_gpus else Seen())
+    return place_run(experiment, chosen, survey) if chosen and survey else None
+
+
 def gpus(experiment: Experiment, survey: Survey | None, seen: Seen) -> Finding:
     """Check which GPUs there are, whether torch can use them, and how many devices fit in their memory.
 
     If `hearsay run` would refuse the experiment for want of GPUs, the check is red with the same message.
     """
     try:
-        chosen = candidates(experiment, seen if experiment.may_use_gpus else Seen(()))
-        if chosen and survey is not None:
-            place(experiment, chosen, survey)
+        placed = placement(experiment, survey, seen)
     except BadInput as refusal:
         found, _, remedy = str(refusal).rpartition("; ")
         return Finding(check="gpus", status="red", found=found, remedy=remedy, stops=("local",))
@@ -110,20 +115,22 @@ def gpus(experiment: Experiment, survey: Survey | None, seen: Seen) -> Finding:
         return Finding(check="gpus", status="yellow", found=seen.why, remedy=remedy)
     if not seen.gpus:
         return Finding(check="gpus", status="green", found=f"none ({seen.why}): devices compute on the CPU")
-    names = ", ".join(f"{gpu.name} ({size(gpu.free_bytes)} free)" for gpu in seen.gpus)
-    found = f"driver {seen.gpus[0].driver}: {names}"
+    chosen = candidates(experiment, seen)
+    names = ", ".join(f"{gpu.name} ({size(gpu.free_bytes)} free)" for gpu in chosen)
+    found = f"driver {seen.driver}: {names}"
     if survey is None:
         return Finding(check="gpus", status="yellow", found=found, remedy="fix the device check first")
-    together = worker_size(on_this_host(experiment, len(seen.gpus)))
-    need = need_of(experiment, survey, together)
-    fits = together * sum(need.fits(gpu) for gpu in seen.gpus if not gpu.fault)
-    found += (
-        f", enough for {fits} devices {'of' if together == 1 else f'in workers of {together} and'} {need}"
-    )
+    sized = with_worker_size(experiment, placed.worker_size) if placed and placed.uses_gpus else experiment
+    room = capacity(sized, chosen, survey, inf)
+    fits = room.size * sum(room.need.fits(gpu) for gpu in room.devices)
+    of = "of" if room.size == 1 else f"in workers of {room.size} and"
+    found += f", enough for {fits} devices {of} {room.need}"
     if survey.why_no_gpus:
         remedy = survey.why_no_gpus
-    elif faults := [f"GPU {gpu.index} cannot compute ({gpu.fault})" for gpu in seen.gpus if gpu.fault]:
+    elif faults := [f"GPU {gpu.index} cannot compute ({gpu.fault})" for gpu in chosen if gpu.fault]:
         found, remedy = "; ".join([found, *faults]), "install a torch that has kernels for it, or free it"
+    elif placed and placed.warnings:
+        remedy = placed.warnings[0]
     else:
         return Finding(check="gpus", status="green", found=found, fits=fits)
     return Finding(check="gpus", status="yellow", found=found, remedy=remedy, fits=fits)

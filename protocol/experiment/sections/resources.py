@@ -40,8 +40,9 @@ class Resources(Section):
     """Maximum devices per GPU. 0 allows as many as its memory holds."""
     devices_per_process: OrAuto[Annotated[int, Field(ge=1, le=MAX_DEVICES)]] = 1
     """Number of devices that take turns in one worker process, where they share data and frozen weights.
-    Results do not change. `auto`: one worker per GPU, or else per core; on clusters, 32 devices in each.
-    If it is not set, sweeps, runs with `data.clients` and runs too large for processes choose workers."""
+    Results do not change. `auto`: one worker per core, but one to four per GPU, within the free memory; on
+    clusters, 32 devices in each. If it is not set, sweeps, runs with `data.clients`, and runs whose processes
+    do not fit into the memory of the host or its GPUs choose workers."""
 
     @property
     def requests_gpus(self) -> bool:

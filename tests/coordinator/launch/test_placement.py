@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources import gpus as gpus_module
 from coordinator.launch.resources.footprint import ACTIVATIONS, CUDA_HOST_BYTES, footprint
-from coordinator.launch.resources.gpus import MIB, Gpu, Seen, parse, query_gpus, tried, visible
+from coordinator.launch.resources.gpus import MIB, Gpu, Seen, parse_gpus, query_gpus, tried, visible
 from coordinator.launch.resources.placement import (
     CONTEXT_BYTES,
     GIB,
@@ -26,6 +26,8 @@ from coordinator.launch.resources.placement import (
     place,
     without_gpus,
 )
+from coordinator.launch.resources.programs import Answer
+from coordinator.launch.resources.workers import IN_WORKERS
 from node.commands.survey import survey, survey_for_placement
 from node.workloads.data.datasets import forget_data
 from protocol.errors import EXIT_BAD_INPUT, BadInput, Interrupted
@@ -35,25 +37,33 @@ from protocol.experiment.sections.learning import Data, Model, Training
 from protocol.experiment.sections.radio import Device
 from protocol.experiment.sections.resources import Resources
 from protocol.experiment.sections.runtime import Transport
-from protocol.wire.node_calls import Survey
+from protocol.wire.node_calls import GpuTrial, Survey
 
 CSV = """\
 0, GPU-aaaa-1, 550.54, 81000, 81559, Default, Disabled, NVIDIA H100 80GB HBM3
 1, GPU-aabb-2, 550.54, 40000, 40960, Default, [N/A], A card, and a comma
 2, GPU-cccc-3, 550.54, [N/A], [N/A], Default, Enabled, A card with MIG slices
 """
+
+
+def parse(lines):
+    return parse_gpus(Answer(0, lines, ""), {}).gpus
+
+
 BIG, SMALL = parse(CSV)
 NOTHING = Seen((), "no nvidia-smi")
 
 
 def gpu(index, free_gib):
-    return Gpu(index, f"GPU-{index}", "550.54", int(free_gib * GIB), 100 * GIB, "a card")
+    return Gpu(index, f"GPU-{index}", int(free_gib * GIB), 100 * GIB, "a card")
 
 
 def surveyed(**found):
     """Return the survey of a device that needs memory only for CUDA itself."""
     nothing = dict.fromkeys(("num_parameters", "sample_bytes", "activation_bytes", "num_test"), 0)
-    return Survey.model_validate(nothing | {"num_samples": (0,), "torch": "2.13.0", "num_gpus": 64} | found)
+    return Survey.model_validate(
+        nothing | {"num_samples": (0,) * 400, "torch": "2.13.0", "num_gpus": 64} | found
+    )
 
 
 def run_of(devices, wanted="all", kind="zmq", **resources):
@@ -63,7 +73,7 @@ def run_of(devices, wanted="all", kind="zmq", **resources):
 
 
 def test_nvidia_smi_output():
-    assert Gpu(0, "GPU-aaaa-1", "550.54", 81000 * MIB, 81559 * MIB, "NVIDIA H100 80GB HBM3") == BIG
+    assert Gpu(0, "GPU-aaaa-1", 81000 * MIB, 81559 * MIB, "NVIDIA H100 80GB HBM3") == BIG
     assert (SMALL.index, SMALL.free_bytes, SMALL.name) == (1, 40000 * MIB, "A card, and a comma")
     assert parse("") == parse("No devices were found\n") == ()
 
@@ -108,14 +118,16 @@ def seen(**environment):
 
 def test_nvidia_smi_query(driver, tmp_path):
     driver(f'echo "$@" > {tmp_path}/asked; printf "%s" "{CSV}"')
-    assert seen() == Seen((BIG, SMALL))
+    assert seen() == Seen((BIG, SMALL), driver="550.54")
     asked = (
         "--query-gpu=index,uuid,driver_version,memory.free,memory.total,compute_mode,mig.mode.current,name "
         "--format=csv,noheader,nounits"
     )
     assert (tmp_path / "asked").read_text().strip() == asked
-    assert seen(CUDA_VISIBLE_DEVICES="1") == Seen((replace(SMALL, index=0),))
-    assert seen(CUDA_VISIBLE_DEVICES="") == Seen((), "CUDA_VISIBLE_DEVICES =  hides all GPUs")
+    assert seen(CUDA_VISIBLE_DEVICES="1").gpus == (replace(SMALL, index=0),)
+    assert seen(CUDA_VISIBLE_DEVICES="") == Seen(
+        (), "CUDA_VISIBLE_DEVICES =  hides all GPUs", driver="550.54"
+    )
 
 
 @pytest.mark.parametrize(
@@ -227,7 +239,9 @@ def test_auto_falls_back_to_the_cpu():
     assert made.gpus == (None,) * 4
     [line] = made.warnings
     assert line.startswith("1 of 4 devices of ")
-    assert line.endswith("1 on GPU 0 (0.70 GiB free): devices compute on the CPU")
+    assert line.endswith(
+        f"1 on GPU 0 (0.70 GiB free) (workers fit: {IN_WORKERS}): devices compute on the CPU"
+    )
 
 
 def test_torch_that_cannot_start_cuda():
@@ -237,11 +251,6 @@ def test_torch_that_cannot_start_cuda():
     assert made.warnings == ("devices compute on the CPU: the driver is too old; update it",)
     with pytest.raises(BadInput, match=r"^the driver is too old; update it$"):
         place(run_of(2, "all"), (gpu(0, 50),), survey)
-
-
-def test_torch_that_sees_fewer_gpus():
-    with pytest.raises(BadInput, match=r"^torch can use 1 of the GPUs that nvidia-smi lists; "):
-        place(run_of(2, "all"), (gpu(0, 50), gpu(1, 50)), surveyed(num_gpus=1))
 
 
 OLD = replace(gpu(0, 50), fault="no kernel image")
@@ -258,25 +267,74 @@ def test_gpu_that_cannot_compute():
             place(run_of(2, wanted), gpus, surveyed())
 
 
-def test_trials_of_gpus(monkeypatch, tmp_path):
-    """One works, one refuses, one crashes, and torch does not see the last; only a success is remembered."""
-    script = f"echo $0 $CUDA_DEVICE_ORDER >> {tmp_path}/asked; "
-    script += 'case $0 in 1) echo "node: busy"; exit 1;; 2) kill -9 $$;; esac'
-    monkeypatch.setattr(gpus_module, "TRIAL", replace(gpus_module.TRIAL, words=("sh", "-c", script)))
+@pytest.fixture
+def trials(monkeypatch, tmp_path):
+    """Return a function that tries GPUs, and returns them with the numbers of the trials.
+
+    GPU 2 refuses and GPU 3 crashes. The others have 10 GiB free, without the context of the trial.
+    """
+    asked = tmp_path / "asked"
     monkeypatch.setattr(gpus_module, "_proven", set())
+
+    def run(listed, num_gpus, wanted="auto", **found):
+        memory = {"free_bytes": 10 * GIB - CONTEXT_BYTES, "total_bytes": 20 * GIB}
+        answer = GpuTrial(name="by torch", uuid="GPU-%s", **memory, **found).model_dump_json()
+        script = f"test $CUDA_DEVICE_ORDER = PCI_BUS_ID && echo $0 >> {asked}; "
+        script += f"case $0 in 2) echo 'node: busy'; exit 1;; 3) kill -9 $$;; esac; printf '{answer}' $0"
+        monkeypatch.setattr(gpus_module, "TRIAL", replace(gpus_module.TRIAL, words=("sh", "-c", script)))
+        asked.write_text("")
+        seen = tried(run_of(2, wanted), listed, surveyed(num_gpus=num_gpus), Interrupt())
+        return seen, sorted(map(int, asked.read_text().split()))
+
+    return run
+
+
+def test_trials_of_gpus(trials):
+    """Torch does not see the last GPU. Only a success is remembered, and its free memory stays current."""
+    seen, asked = trials(Seen(tuple(gpu(index, 8 + 4 * index) for index in range(5))), 4)
+    assert [one.fault for one in seen.gpus] == ["", "", "busy", "exit code -9"]
+    assert ([one.free_bytes for one in seen.gpus[:2]], asked) == ([8 * GIB, 10 * GIB], [0, 1, 2, 3])
+    seen, asked = trials(Seen(tuple(gpu(index, 1) for index in range(5))), 4)
+    assert ([one.free_bytes for one in seen.gpus[:2]], asked) == ([GIB, GIB], [2, 3])
+
+
+@pytest.mark.parametrize(
+    ("answer", "shown"),
+    [
+        (None, {}),
+        (Answer(9, "", "Failed to initialize NVML"), {}),
+        (Answer(0, "0, GPU-0, 580.0, [Insufficient Permissions], [N/A], Default, Enabled, A card", ""), {}),
+        (Answer(0, "0, GPU-0, 580.0, 80000, 81920, Default, Enabled, A card", ""), {}),
+        (Answer(0, CSV, ""), {"CUDA_VISIBLE_DEVICES": "MIG-dddd"}),
+    ],
+    ids=["not installed", "broken", "slice in a container", "slice of a known card", "named slice"],
+)
+def test_torch_describes_a_gpu_that_nvidia_smi_does_not(trials, answer, shown):
+    listed = parse_gpus(answer, shown)
     for _ in range(2):
-        found = tried([gpu(index, 1) for index in range(4)], 3, Interrupt())
-        assert [one.fault for one in found] == ["", "busy", "exit code -9", ""]
-    assert sorted((tmp_path / "asked").read_text().splitlines()) == [
-        f"{k} PCI_BUS_ID" for k in (0, 1, 1, 2, 2)
-    ]
+        seen, asked = trials(listed, 1)
+        assert (seen, asked) == (
+            Seen((Gpu(0, "GPU-0", 10 * GIB, 20 * GIB, "by torch"),), driver=listed.driver),
+            [0],
+        )
+
+
+def test_only_listed_gpus_are_tried(trials):
+    seen, asked = trials(NOTHING, 4, (1,))
+    assert (asked, [one.uuid for one in candidates(run_of(2, (1,)), seen)]) == ([1], ["GPU-1"])
+
+
+def test_integrated_gpu_has_the_free_memory_of_the_host(trials, monkeypatch):
+    monkeypatch.setattr(gpus_module, "free_memory_bytes", lambda: 15 * GIB)
+    [board] = trials(NOTHING, 1, shares_memory=True)[0].gpus
+    assert (board.shares_memory, board.free_bytes) == (True, 15 * GIB)
 
 
 def test_gpu_in_exclusive_mode():
     exclusive = parse("0, GPU-a, 550.54, 8000, 8192, Exclusive_Process, Disabled, A card")
     made = place(run_of(2, "auto"), exclusive, surveyed())
     assert made.gpus == (None, None)
-    assert "1 on GPU 0 (7.81 GiB free, in exclusive mode)" in made.warnings[0]
+    assert f"1 on GPU 0 (7.81 GiB free, in exclusive mode) (workers fit: {IN_WORKERS})" in made.warnings[0]
     for experiment in (run_of(2, "auto", "memory"), run_of(2, "auto", devices_per_gpu=2)):
         assert place(experiment, exclusive, surveyed()).gpus == (0, 0)
 

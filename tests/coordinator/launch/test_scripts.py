@@ -49,7 +49,7 @@ def next_death(processes):
 
 
 def test_each_copy_gets_its_number_its_gpu_and_the_users_environment(launched, monkeypatch):
-    gpus = Gpu(0, "GPU-large", "", 20, 20, "A"), Gpu(1, "GPU-small", "", 11, 11, "B")
+    gpus = Gpu(0, "GPU-large", 20, 20, "A"), Gpu(1, "GPU-small", 11, 11, "B")
     monkeypatch.setattr("coordinator.launch.scripts.launcher.query_gpus", lambda *_: Seen(gpus))
     monkeypatch.setenv("PYTHONPATH", ".")
     monkeypatch.setenv("RANK", "5")

@@ -3,6 +3,7 @@
 import re
 import sys
 from concurrent.futures import Future
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
@@ -12,16 +13,18 @@ import yaml
 from coordinator.launch.launcher import USES_WORKERS, LocalLauncher
 from coordinator.launch.ray import RayProcesses, device_needs
 from coordinator.launch.resources import workers
-from coordinator.launch.resources.footprint import footprint
-from coordinator.launch.resources.gpus import Gpu
+from coordinator.launch.resources.footprint import CUDA_HOST_BYTES, footprint
+from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.resources.memory import suggest_workers
 from coordinator.launch.resources.placement import GIB, place
+from hearsay.cli.doctor.doctor import examine
 from hearsay.deploy.kubernetes import Cluster, render_kubernetes
 from hearsay.deploy.slurm import render_slurm
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import worker_size
-from protocol.wire.node_calls import Survey, WorkerTrial
+from protocol.wire.node_calls import Measurement, Survey
+from tests.hearsay.cli.test_doctor import FACTS
 
 
 def fleet(devices, size="auto", **sections):
@@ -68,10 +71,12 @@ SAMPLED = {"aggregation": {"kind": "server", "participation": 0.1}}
 def prepare(monkeypatch):
     """Return a function that prepares a single run on a host with four cores and 2 GB of free memory."""
     launcher = "coordinator.launch.launcher"
-    monkeypatch.setattr(f"{launcher}.measure", lambda e, _: (False, surveyed(e.devices, sample_bytes=64)))
+    monkeypatch.setattr(
+        f"{launcher}.measure", lambda e, _: Measurement(sizes=surveyed(e.devices, sample_bytes=64))
+    )
     monkeypatch.setattr(
         f"{launcher}.measure_for_workers",
-        lambda e, _: WorkerTrial(sizes=surveyed(e.devices, sample_bytes=64)),
+        lambda e, _: Measurement(sizes=surveyed(e.devices, sample_bytes=64)),
     )
     monkeypatch.setattr("coordinator.launch.resources.host_share.usable_cores", lambda: 4)
     monkeypatch.setattr("protocol.host.memory.free_memory_bytes", lambda: 2e9)
@@ -146,14 +151,116 @@ def test_memory_of_a_large_fleet():
     ("free_gib", "resources", "size", "on_first"),
     [((8, 8), {}, 200, 200), ((8, 8), {"devices_per_gpu": 250}, 200, 200), ((8, 1), {}, 200, 400)],
 )
-def test_one_worker_per_gpu(monkeypatch, free_gib, resources, size, on_first):
+def test_one_worker_per_gpu_without_spare_cores(monkeypatch, free_gib, resources, size, on_first):
     """A process per device would need 200 GiB for its CUDA contexts."""
     monkeypatch.setattr(workers, "raise_descriptor_limit", lambda: 4096)
-    gpus = [Gpu(k, f"GPU-{k}", "550", free * GIB, 8 * GIB, "a card") for k, free in enumerate(free_gib)]
+    gpus = [Gpu(k, f"GPU-{k}", free * GIB, 8 * GIB, "a card") for k, free in enumerate(free_gib)]
     survey = surveyed(400, frozen_bytes=GIB)
     placed = place(fleet(400, resources={"gpus": "all"} | resources), gpus, survey)
     assert (placed.worker_size, placed.gpus.count(0)) == (size, on_first)
     assert all(len(set(placed.gpus[first : first + size])) == 1 for first in range(0, 400, size))
+
+
+@pytest.fixture
+def on_gpus(monkeypatch):
+    """Return a function that prepares a run, or returns its refusal, and checks that doctor agrees."""
+
+    def prepared(devices, free_gib=(24, 24), host_gib=256, cores=16, shared="", is_open=True, **sections):
+        experiment, survey, lines = fleet(devices, 1, **sections), surveyed(devices, sample_bytes=64), []
+        seen = Seen(tuple(Gpu(k, f"GPU-{k}", int(free * GIB), 24 * GIB) for k, free in enumerate(free_gib)))
+        measured = Measurement(sizes=survey, sees_gpus=True, shared=shared)
+        facts = replace(FACTS, survey=survey, graphics=seen)
+        facts = replace(facts, machine=replace(facts.machine, memory_bytes=host_gib * GIB))
+        for name, value in {
+            "coordinator.launch.launcher.query_gpus": Seen(),
+            "coordinator.launch.launcher.measure": measured,
+            "coordinator.launch.launcher.measure_for_workers": measured,
+            "coordinator.launch.launcher.survey_for_placement": survey,
+            "coordinator.launch.launcher.tried": seen,
+            "coordinator.launch.resources.host_share.usable_cores": cores,
+            "coordinator.launch.resources.workers.raise_descriptor_limit": 4096,
+            "protocol.host.memory.free_memory_bytes": host_gib * GIB,
+            "hearsay.cli.doctor.doctor.probe": facts,
+        }.items():
+            monkeypatch.setattr(name, lambda *_, value=value: value)
+        diagnosis = examine(experiment, None, None, is_placement_open=is_open)
+        [check] = [one for one in diagnosis.findings if one.check == "gpus"]
+        launcher = LocalLauncher(is_placement_open=is_open, say=lines.append)
+        if not diagnosis.starts:
+            with pytest.raises(BadInput) as refusal:
+                launcher.prepare(experiment, None)
+            assert f"{check.found}; {check.remedy}" == str(refusal.value)
+            return refusal.value, lines
+        found = launcher.prepare(experiment, None)
+        if not shared:  # doctor does not look into custom code
+            assert check.remedy == "".join(found.warnings)
+            assert found.warnings or (f"workers of {found.worker_size} " in check.found) == (
+                found.worker_size > 1
+            )
+        return found, lines
+
+    return prepared
+
+
+@pytest.mark.parametrize(
+    ("devices", "host", "size", "per_gpu"),
+    [
+        (80, {}, 1, [40, 40]),
+        (100, {}, 13, [52, 48]),  # 42 CUDA contexts fit on each card
+        (100, {"resources": {"gpus": "all"}}, 13, [52, 48]),
+        (100, {"cores": 5}, 25, [50, 50]),
+        (100, {"cores": 1}, 50, [50, 50]),
+        (100, {"runtime": {"torch_threads": 4}}, 25, [50, 50]),
+        (100, {"free_gib": (1.5, 1.5)}, 25, [50, 50]),
+        (100, {"resources": {"devices_per_gpu": 50}}, 25, [50, 50]),
+        (32, {"host_gib": 20}, 4, [16, 16]),
+        (32, {"host_gib": 5}, 8, [16, 16]),
+        (32, {"host_gib": 2}, 32, [32, 0]),
+        (48, {"free_gib": (4,), "aggregation": {"kind": "server"}, "data": {"clients": 100}}, 12, [48, 0]),
+    ],
+)
+def test_a_fleet_that_fits_its_gpus_uses_them(on_gpus, devices, host, size, per_gpu):
+    found, lines = on_gpus(devices, **host)
+    assert (found.worker_size, [found.gpus.count(0), found.gpus.count(1)]) == (size, per_gpu)
+    assert (USES_WORKERS in lines) == (size > 1)
+
+
+@pytest.mark.parametrize("asked", [{"is_open": False}, {"runtime": {"clock": "wall"}}, {"shared": "a list"}])
+@pytest.mark.parametrize(
+    ("host", "why"),
+    [({"free_gib": (8,)}, "14 of 32 devices of "), ({"host_gib": 20}, "of the host's memory")],
+)
+def test_processes_that_do_not_fit_on_gpus(on_gpus, asked, host, why):
+    found, _ = on_gpus(32, **host, **asked)
+    assert (found.worker_size, set(found.gpus)) == (1, {None})
+    assert why in found.warnings[0]
+    if "shared" not in asked:
+        refusal, _ = on_gpus(32, **host, **asked, resources={"gpus": "all"})
+        assert isinstance(refusal, BadInput)
+        assert why in str(refusal)
+        assert (workers.IN_WORKERS in str(refusal)) == ("is_open" in asked)
+
+
+def test_gpus_without_room_change_no_processes(on_gpus):
+    found, lines = on_gpus(8, free_gib=(0.3,))
+    assert (found.worker_size, set(found.gpus), lines) == (1, {None}, [])
+
+
+def test_processes_on_gpus_that_may_not_fit_the_host(on_gpus, capsys):
+    """The estimate may be too high, so this only warns, as on the CPU."""
+    found, _ = on_gpus(8, host_gib=8, is_open=False)
+    assert (found.worker_size, set(found.gpus)) == (1, {0, 1})
+    assert re.search(r"warning: .* 8 devices need about 9\.\d GB of memory", capsys.readouterr().err)
+
+
+def test_gpus_relieve_the_host_of_a_large_model():
+    """Parameters, gradient and two moments take 16 GB for each device."""
+    experiment = fleet(2, 1, training={"optimiser": "adamw"}, aggregation={"correction": "none"})
+    survey = surveyed(2, num_parameters=10**9)
+    saved = (
+        footprint(experiment, survey).memory_bytes - footprint(experiment, survey, on_gpus=True).memory_bytes
+    )
+    assert saved == pytest.approx(2 * (12e9 - CUDA_HOST_BYTES), rel=1e-3)
 
 
 def test_clusters(tmp_path):

@@ -96,7 +96,8 @@ def of(finding):
         (1000 * MIB, ("green", (), 26)),
         (1000 * MIB - 1, ("yellow", (), 26)),
         (500 * MIB, ("yellow", (), 10)),
-        (500 * MIB - 1, ("red", HERE, 9)),
+        (376 * MIB, ("yellow", (), 5)),  # a run warns, and starts
+        (374 * MIB, ("red", HERE, 5)),
         (100 * MIB, ("red", HERE, 0)),
     ],
 )
@@ -107,8 +108,8 @@ def test_memory_check(there, verdict):
 
 
 def test_memory_remedy():
-    tight = replace(MACHINE, memory_bytes=400 * MIB, memory_by="its cgroup")
-    assert capacity.memory(tight, RUN).remedy == "give the container more memory, or use at most 6 devices"
+    tight = replace(MACHINE, memory_bytes=360 * MIB, memory_by="its cgroup")
+    assert capacity.memory(tight, RUN).remedy == "give the container more memory, or use at most 5 devices"
     nothing = replace(MACHINE, memory_bytes=MIB)
     assert capacity.memory(nothing, RUN).remedy == "close other programs"
 
@@ -266,7 +267,7 @@ def test_generated_data_check():
     assert of(software.data(experiment(**FILES), None, None)) == ("yellow", (), None)
 
 
-H100 = Gpu(0, "GPU-a", "550.1", 80 * GIB, 80 * GIB, "H100")
+H100 = Gpu(0, "GPU-a", 80 * GIB, 80 * GIB, "H100")
 OLD_DRIVER = SURVEY.model_copy(update={"num_gpus": 0, "why_no_gpus": "the driver is too old; update it"})
 
 
@@ -276,9 +277,9 @@ OLD_DRIVER = SURVEY.model_copy(update={"num_gpus": 0, "why_no_gpus": "the driver
     [
         (Seen(why="no nvidia-smi"), SURVEY, ("green", (), None)),
         (Seen(why="nvidia-smi: no driver", broken=True), SURVEY, ("yellow", (), None)),
-        (Seen((H100, H100)), SURVEY, ("green", (), 286)),
-        (Seen((H100,)), OLD_DRIVER, ("yellow", (), 143)),
-        (Seen((H100,)), None, ("yellow", (), None)),
+        (Seen((H100, replace(H100, index=1)), driver="550.1"), SURVEY, ("green", (), 286)),
+        (Seen((H100,), driver="550.1"), OLD_DRIVER, ("yellow", (), 143)),
+        (Seen((H100,), driver="550.1"), None, ("yellow", (), None)),
     ],
 )
 def test_gpus_check(seen, survey, verdict):
@@ -310,7 +311,8 @@ def test_gpu_that_failed_its_trial():
     ],
 )
 def test_gpus_refused_by_run(settings, seen, found):
-    finding = software.gpus(experiment(**settings), SURVEY, seen)
+    survey = SURVEY.model_copy(update={"num_samples": (100,) * 200})
+    finding = software.gpus(experiment(**settings), survey, seen)
     assert of(finding) == ("red", ("local",), None)  # torchrun may start devices on other hosts
     assert finding.found.startswith(found)
     assert finding.remedy

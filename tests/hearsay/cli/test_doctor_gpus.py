@@ -1,6 +1,7 @@
 """Verdicts of `hearsay doctor --gpus`; tests/runs/test_gpu_runs.py has its runs."""
 
 import json
+from dataclasses import replace
 from importlib.metadata import version
 
 import numpy as np
@@ -38,9 +39,10 @@ def examine(monkeypatch, capsys):
                 raise result
             return np.array([1] * run.devices + [2 + result], np.float32), 0.012
 
-        gpus = tuple(Gpu(k, f"GPU-{k}", "580.0", 2**33, 2**33, "A card") for k in range(num_gpus))
+        gpus = tuple(Gpu(k, f"GPU-{k}", 2**33, 2**33, "A card") for k in range(num_gpus))
         answers = {"device": Answer(0, survey.model_dump_json(), "")}
-        monkeypatch.setattr(doctor, "query_gpus", lambda *_: Seen(gpus))
+        monkeypatch.setattr(doctor, "query_gpus", lambda *_: Seen(driver="580.0"))
+        monkeypatch.setattr(doctor, "tried", lambda _, listed, *__: replace(listed, gpus=gpus))
         monkeypatch.setattr(doctor, "ask_with_survey", lambda *_: answers)
         monkeypatch.setattr(gpu_runs, "_train", train)
         with pytest.raises(SystemExit) as end:

@@ -126,11 +126,15 @@ def test_jobs_spread_over_gpus(jobs, expected):
     assert found == expected
 
 
-@pytest.mark.parametrize(("wanted", "used"), [("auto", None), ("all", 0)])
-def test_workers_move_no_run_from_the_cpu_to_a_gpu(wanted, used):
-    """One CUDA context fits, but not one for each device."""
-    placement = place_run(run_of(32, wanted), [gpu(0, 8)], surveyed(), HostShare(), uses_workers=True)
-    assert set(placement.gpus) == {used}
+@pytest.mark.parametrize(("jobs", "worker_size"), [(1, 4), (2, 8), (3, 32)])
+def test_workers_of_a_sweep_use_the_gpus(monkeypatch, jobs, worker_size):
+    """A CUDA context for each device would not fit. Runs that share a GPU have one worker each."""
+    monkeypatch.setattr("coordinator.launch.resources.host_share.usable_cores", lambda: 64)
+    monkeypatch.setattr("protocol.host.memory.free_memory_bytes", lambda: 2**36)
+    placement = place_run(
+        in_workers(run_of(32, "auto")), [gpu(0, 4), gpu(1, 4)], surveyed(), HostShare(0, jobs)
+    )
+    assert (placement.uses_gpus, placement.worker_size) == (True, worker_size)
 
 
 @pytest.mark.parametrize("wanted", ["auto", "all"])

@@ -19,6 +19,7 @@ from protocol.experiment.sections.resources import Resources
 from protocol.experiment.sections.runtime import Transport
 from protocol.host.notes import take_warnings
 from protocol.wire.messages.from_coordinator import Welcome
+from protocol.wire.node_calls import GpuTrial
 from tests.support import ROOT
 from tests.support.gpu import GPU, StandIn, install
 from tests.support.runs import RUN_WALL_S
@@ -195,7 +196,9 @@ def test_trial_of_a_gpu(monkeypatch):
     conv2d = gpu_trial.conv2d
     with StandIn():
         install(monkeypatch)
-        gpu_trial.try_gpu(1)
+        assert gpu_trial.try_gpu(1) == GpuTrial(
+            name="Stand-in", uuid="GPU-1", free_bytes=80_000 * 2**20, total_bytes=81_920 * 2**20
+        )
         monkeypatch.setattr(gpu_trial, "conv2d", lambda x, w: conv2d(x, w) * (1.1 if x.is_cuda else 1))
         with pytest.raises(RunError, match="differs from that of the CPU"):
             gpu_trial.try_gpu(1)

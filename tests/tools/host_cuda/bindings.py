@@ -5,6 +5,7 @@ import logging
 import os
 from collections import defaultdict
 from contextlib import nullcontext
+from itertools import takewhile
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,16 +21,17 @@ WRAP_GENERATOR = "_Z17THPGenerator_WrapRKN2at9GeneratorE"
 
 def count_visible_gpus() -> int:
     """Return the number of GPUs that the environment shows now. Like NVML, this starts no driver."""
+    return len(visible_gpus())
+
+
+def visible_gpus() -> list[int]:
+    """Return the host's numbers of the GPUs that the environment shows; each is also a MIG slice."""
     shown = os.environ.get("CUDA_VISIBLE_DEVICES")
     if shown is None:
-        return NUM_GPUS
-    names = {name for gpu in range(NUM_GPUS) for name in (str(gpu), f"GPU-{gpu}")}
-    count = 0
-    for name in shown.split(","):
-        if name.strip() not in names:  # CUDA ignores all entries from the first invalid one on
-            break
-        count += 1
-    return count
+        return list(range(NUM_GPUS))
+    names = {f"{prefix}{gpu}": gpu for gpu in range(NUM_GPUS) for prefix in ("", "GPU-", "MIG-")}
+    # CUDA ignores all entries from the first invalid one on.
+    return [names[name] for name in takewhile(names.__contains__, map(str.strip, shown.split(",")))]
 
 
 class Driver:
@@ -151,7 +153,12 @@ def install() -> None:
 def _install_devices() -> None:
     driver = Driver()
     properties = SimpleNamespace(
-        name="Host CUDA", major=8, minor=0, total_memory=MEMORY_BYTES, multi_processor_count=108
+        name="Host CUDA",
+        major=8,
+        minor=0,
+        total_memory=MEMORY_BYTES,
+        multi_processor_count=108,
+        is_integrated=0,
     )
     native.set_device_count(count_visible_gpus())
     torch._C._cuda_init = driver.initialise
@@ -164,7 +171,9 @@ def _install_devices() -> None:
     torch.cuda._maybe_exchange_device = driver.exchange_device
     torch.cuda._is_in_bad_fork = driver.is_in_bad_fork
     torch.cuda._device_count_nvml = count_visible_gpus
-    torch.cuda._get_device_properties = lambda gpu: SimpleNamespace(**vars(properties), uuid=gpu)
+    torch.cuda._get_device_properties = lambda gpu: SimpleNamespace(
+        **vars(properties), uuid=visible_gpus()[gpu]
+    )
 
 
 def _install_memory() -> None:
