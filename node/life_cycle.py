@@ -40,6 +40,7 @@ from node.peers.membership import Membership
 from node.records.outputs import Reporter, save_parameters, write_parameters
 from node.records.site_status import follow_rounds
 from node.site.gate import Gate
+from node.site.protections import OfferedProtections, require_local_tensors_stay
 from node.site.verdict import Verdict
 from node.transport.transport import Transport
 from protocol.components.loader import code_hash
@@ -212,8 +213,11 @@ def accept_run(session: Session[Supervisor]) -> Welcome:
     welcome = with_custom_components_from_disk(session.welcome, place.parts)
     if place.folder is None or not (place.is_site or place.policy):
         return welcome
+    here = welcome.experiment
+    if place.parts is None and not device_parts(here):  # nothing has set the working folder yet
+        here = here.model_copy(update={"folder": str(Path.cwd())})
     experiment = session.gate.admit(
-        session.welcome, welcome.experiment, place.folder, has_coordinator=session.coordinator is not None
+        session.welcome, here, place.folder, has_coordinator=session.coordinator is not None
     )
     return welcome.model_copy(update={"experiment": experiment})
 
@@ -252,6 +256,12 @@ def take_part(
         payload_bytes=frame_layout(experiment, len(part.values), part.num_statistics).payload_bytes,
         **announced,
     )
+    protections = None
+    if session.gate.has_default_terms and session.place.folder:
+        has_coordinator = session.coordinator is not None
+        protections = OfferedProtections(welcome, session.place.folder, has_coordinator, ready.num_samples)
+        protections.check()
+        require_local_tensors_stay(welcome.experiment, model, has_coordinator=has_coordinator)
     warn_of_unused_gpus(welcome, ready.processor)
     status = own_status()
     status.folder = session.place.folder  # the default one is named after the run
@@ -261,10 +271,13 @@ def take_part(
         files = stack.enter_context(
             open_run_files(session.coordinator, welcome, session.place.folder, session.gate)
         )
+        files.keeps_personalised = session.gate.has_default_terms and model.has_personalised
         if stored:
             ready = ready.model_copy(update={"stored": stored.find(files.own_folder)})
         transport, start = stack.enter_context(get_ready(session, ready))
         files.begin(data)
+        if protections:
+            protections.remember()
         files.lacks_final_rounds = experiment.has_final_rounds
         if session.gate.record:
             exchange = {

@@ -28,7 +28,14 @@ from protocol.host.storage.run_files import (
     privacy_file,
 )
 from protocol.stored.earlier_run import start_files
-from protocol.stored.personalised import PERSONALISED, personalised_tensors, withheld_tensors
+from protocol.stored.personalised import (
+    PERSONALISED,
+    STATE,
+    personalised_tensors,
+    require_personalised,
+    shared_parameters,
+    withheld_tensors,
+)
 from protocol.stored.privacy_spent import read_privacy_spent
 from protocol.stored.reading import stored_experiment
 from protocol.stored.tensor_file import Excerpt, TensorFile
@@ -58,8 +65,6 @@ OTHER_BYTES = 16 * 2**20
 MAX_COPIES = 256
 """Vectors as long as the parameters in a checkpoint; L-BFGS, which keeps the most, has 200."""
 MAX_REQUEST_BYTES = 4096
-STATE = "state"
-"""In the metadata of a checkpoint: all that is not a tensor, in the format of node/host/checkpoint.py."""
 
 
 class FileServer:
@@ -225,6 +230,7 @@ def offer_teacher(experiment: Experiment, device: int) -> tuple[TeacherFiles, li
     with suppress(BadInput):
         if place:
             file, *_ = files = start_files(place, device, "task.teacher", _warn)
+            require_personalised(file, TensorFile.read(file).metadata)  # else the site takes its own
             stored, schema = stored_experiment(file.parent), read_schema(file.parent)
             offer = TeacherFiles(
                 run_id=_run_id(place), experiment=stored, encoding=schema, weights=tuple(files.values())
@@ -258,18 +264,3 @@ def model_for(device: int, file: Path) -> Excerpt:
     # The device does not see the folder, on which this list depends for the files of older releases.
     metadata = {**model.metadata, PERSONALISED: json.dumps(sorted(personalised_tensors(model)))}
     return model.excerpt(model.tensors.keys() - withheld_tensors(model, device), metadata)
-
-
-def shared_parameters(file: Path) -> Excerpt:
-    """Return a checkpoint reduced to the shared vector x and the hash of the frozen weights.
-
-    The result has no checksum, so the caller verifies that of the file. Raises BadInput.
-    """
-    checkpoint = TensorFile.read(file)
-    try:
-        parts = dict(json.loads(checkpoint.metadata[STATE])["items"])
-        shared = {name: value for name, value in parts["model"]["items"] if name in ("x", "frozen_hash")}
-        state = {"items": [["model", {"items": list(shared.items())}]]}
-        return checkpoint.excerpt([shared["x"]["tensor"]], {STATE: json.dumps(state)})
-    except (LookupError, TypeError, ValueError) as error:
-        raise BadInput(f"{file.name}: is not a checkpoint with parameters") from error

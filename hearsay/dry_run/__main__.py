@@ -49,7 +49,13 @@ def dry_run(arguments: list[str] | None = None) -> int:
     has_coordinator = isinstance(invitation, Invitation)
     try:
         with redirect_stdout(sys.stderr):  # a user's file may print, too
-            preview = Preview.of(welcome, policy, args.folder, has_coordinator=has_coordinator)
+            preview = Preview.of(
+                welcome,
+                policy,
+                args.folder,
+                has_coordinator=has_coordinator,
+                drafts_policy=bool(args.write_policy),
+            )
     except BadInput as error:
         if not has_coordinator:
             raise

@@ -10,7 +10,7 @@ from hearsay.dry_run.preview import Preview
 from node.site.statistics import has_own_dictionary_table, has_own_table, with_min_count
 from protocol.data.spelling import list_name, listed, shown
 from protocol.errors import PolicyRefusal
-from protocol.experiment.site_policy.checks import file_hash, restricted_features
+from protocol.experiment.site_policy.checks import file_hash, has_seeded_noise, restricted_features
 
 MIN_COUNT = 5
 LEAST_EPSILON = 0.01
@@ -117,8 +117,8 @@ def _requirements(preview: Preview) -> dict[str, object]:
             if isfinite(privacy.max_epsilon):
                 required["privacy.max_epsilon"] = {"max": privacy.max_epsilon}
         required["privacy.delta"] = {"max": privacy.delta}
-        if privacy.secret:
-            required["privacy.secret"] = True
+        if privacy.secret or has_seeded_noise(experiment):
+            required["privacy.secret"] = privacy.secret
         if privacy.test_scores == "local":
             required["privacy.test_scores"] = "local"
     return required

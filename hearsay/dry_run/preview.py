@@ -42,6 +42,8 @@ class Preview:
     """As in `Gate`."""
     files: dict[str, Path]
     code: list[Path]
+    folder: Path | None
+    """The site folder, if the user has named it."""
     data: DeviceData | None = None
     why_unread: str = ""
     """Why the data were not opened."""
@@ -52,20 +54,37 @@ class Preview:
 
     @classmethod
     def of(
-        cls, welcome: Welcome, policy: SitePolicy | None, folder: Path | None, *, has_coordinator: bool
+        cls,
+        welcome: Welcome,
+        policy: SitePolicy | None,
+        folder: Path | None,
+        *,
+        has_coordinator: bool,
+        drafts_policy: bool = False,
     ) -> "Preview":
-        """Return the preview of a run for the site in the current folder; raises BadInput as a site would."""
+        """Return the preview of a run for the site in the current folder; raises BadInput as a site would.
+
+        With `drafts_policy`, a site without a policy accepts what the draft will allow.
+        """
         device = welcome.device
         experiment = with_parts_in(
             welcome.experiment, Path.cwd(), device, welcome.written_paths, has_coordinator=has_coordinator
         )
         admission = Admission.of(policy, welcome, experiment, folder, has_coordinator=has_coordinator)
-        admission.check()
+        if policy or not drafts_policy:
+            admission.check_terms()
         if policy:
             experiment = with_allowed_columns(policy, experiment)
         code = code_files(admission.components)
         preview = cls(
-            welcome, experiment, policy, has_coordinator, admission.has_default_terms, admission.files, code
+            welcome,
+            experiment,
+            policy,
+            has_coordinator,
+            admission.has_default_terms,
+            admission.files,
+            code,
+            folder,
         )
         needs_code = is_custom(experiment.data.kind) or is_custom(experiment.task.kind)
         if experiment.has_script:
@@ -79,8 +98,11 @@ class Preview:
             )
         else:
             preview._read_data()
+        num_samples = 0
         if preview.data and preview.data.summary.is_local:
-            preview.allowance = check_epsilon(policy, welcome, folder, preview.data.summary.num_train)
+            num_samples = preview.data.summary.num_train
+            preview.allowance = check_epsilon(policy, welcome, folder, num_samples)
+        admission.check_protections(num_samples)
         return preview
 
     def _read_data(self) -> None:

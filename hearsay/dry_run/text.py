@@ -6,6 +6,7 @@ from math import inf, sqrt
 
 from hearsay.dry_run.policy_draft import MIN_COUNT
 from hearsay.dry_run.preview import Preview
+from hearsay.dry_run.terms import describe_terms
 from node.site.admission import cautions
 from node.site.gate import MIN_TEST_ROWS
 from node.site.statistics import has_own_dictionary_table
@@ -28,6 +29,7 @@ def describe(preview: Preview) -> str:
         "The coordinator would get, before training": list(_statistics(preview)),
         "The coordinator would get, during and after training": list(_reports(preview)),
         "Other sites would get": list(_exchange(preview)),
+        "Terms that need no policy": list(describe_terms(preview)),
         "Warnings": list(_warnings(preview)),
     }
     lines = [f"Dry run of {welcome.run_id} as device {welcome.device}. None of the following was sent."]
@@ -151,11 +153,15 @@ def _reports(preview: Preview) -> Iterator[str]:
         if evaluates_mean(experiment):
             yield "all shared parameters at each evaluation"
         if not experiment.is_evaluation:
-            yield "the whole model and its checkpoints, with model.local and the optimiser's state"
+            yield (
+                "the model without model.local, and the shared parameters of its checkpoints"
+                if experiment.model.local and preview.has_default_terms
+                else "the whole model and its checkpoints, with the optimiser's state"
+            )
         if experiment.has_script:
             yield "the model's configuration, and a Trainer's tokenizer with its whole vocabulary"
         has_sample = experiment.has_language_model or is_custom(experiment.task.kind)
-        if has_sample and preview.welcome.device == 0 and not preview.policy:
+        if has_sample and preview.welcome.device == 0 and not (preview.policy or preview.has_default_terms):
             yield "sample.txt, which may quote test samples"
     if _keeps_texts(preview):
         yield "no texts of errors and warnings"
@@ -207,7 +213,7 @@ def _validation_limit(preview: Preview) -> str:
 
 
 def _warnings(preview: Preview) -> Iterator[str]:
-    yield from cautions(preview.experiment, preview.welcome.device, preview.policy)
+    yield from cautions(preview.experiment, preview.policy)
     if max_bytes := preview.experiment.log.max_site_bytes:
         yield f"log.max_site_bytes deletes this site's earlier models and logs beyond {max_bytes:,} bytes"
     if preview.data:

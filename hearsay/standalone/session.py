@@ -79,13 +79,13 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
         relay=setup.relay,
         written_paths={key: str(file) for key, file in files_read(experiment).items()},  # those of this host
     )
-    policy = setup.place.policy
-    if policy or setup.place.is_site:  # planning reads files, and imports a custom graph
-        Admission.of(policy, welcome, experiment, setup.place.folder, has_coordinator=False).check()
-    planner = StartPlanner.of(experiment, device)
     site = SiteFolder.create(welcome, setup.place.folder)
     folder = site.path.absolute()
     past, place = Past.read(site), replace(setup.place, folder=folder)
+    policy = place.policy
+    if policy or place.is_site:  # planning reads files, and imports a custom graph
+        Admission.of(policy, welcome, experiment, folder, has_coordinator=False).check_terms()
+    planner = StartPlanner.of(experiment, device)
     welcome = welcome.model_copy(update={"incarnation": past.num_processes, "run_dir": str(folder)})
     schema = setup.schema or (read_schema(folder) if past.num_processes else None)
     if schema and schema.decoding_version < DECODING_VERSION and experiment.data.kind == "table":

@@ -20,8 +20,10 @@ from protocol.experiment.site_policy.checks import check_model
 from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.host.progress import report_progress
 from protocol.stored.earlier_run import MISSING_MODEL_REMEDY, ModelFiles, parameters_file, start_files
+from protocol.stored.personalised import KEPT_AT_SITE, require_personalised, withheld_tensors
 from protocol.stored.reading import stored_experiment
 from protocol.stored.site_models import hold_model
+from protocol.stored.tensor_file import TensorFile
 from protocol.wire.file_transfer import START_FROM, TEACHER, StartFiles, TeacherFiles
 from protocol.wire.messages.from_coordinator import Welcome
 
@@ -52,7 +54,24 @@ def open_start_files(control: Control | None, welcome: Welcome, named: Path | No
                 raise
             if not files and not _can_start_from_neighbour(welcome.experiment):
                 raise _not_found(f"model.start_from = {place}", device, offer.run_id) from not_here
-        yield files
+        yield _with_own_model(files, welcome, named) if files and welcome.experiment.model.local else files
+
+
+def _with_own_model(files: ModelFiles, welcome: Welcome, named: Path | None) -> ModelFiles:
+    """Replace a model that this site has uploaded without its personalised tensors by the site's own copy."""
+    (first, weight), *of_servers = files.items()
+    model = TensorFile.read(first)
+    if KEPT_AT_SITE not in model.metadata or withheld_tensors(model, welcome.device):
+        return files
+    run_id = model.metadata["run_id"]
+    own = find_earlier_model(run_id, welcome.device, named)
+    if own is None:
+        raise BadInput(
+            f"model.start_from = {welcome.experiment.model.start_from}: the tensors of model.local stayed at "
+            f"the site of device {welcome.device} in run {run_id}; join with the --folder of that run"
+        )
+    _hold(welcome, [own])
+    return {own: weight, **dict(of_servers)}
 
 
 def _can_start_from_neighbour(experiment: Experiment) -> bool:
@@ -69,7 +88,9 @@ def fetch_teacher(
     """
     name, device = welcome.experiment.task.teacher, welcome.device
     try:
-        _hold(welcome, [parameters_file("task.teacher", name, device)])
+        file = parameters_file("task.teacher", name, device)
+        require_personalised(file, TensorFile.read(file).metadata)
+        _hold(welcome, [file])
     except BadInput as not_here:
         if control is None:
             raise

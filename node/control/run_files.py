@@ -24,7 +24,7 @@ from protocol.data.stored import StoredData
 from protocol.errors import RunError
 from protocol.host.notes import warn
 from protocol.host.storage.files import atomic_file
-from protocol.host.storage.run_files import CHECKPOINTS, PRIVACY
+from protocol.host.storage.run_files import CHECKPOINTS, PRIVACY, SAMPLE
 from protocol.stored.site_models import Finished
 from protocol.wire.file_transfer import PIECE_BYTES, ListedCheckpoints, PieceDone, ReadPiece, WritePiece
 from protocol.wire.messages.base import pack
@@ -54,6 +54,8 @@ class RunFiles(Protocol):
     """Once it is set, a site folder puts the final parameters into use when they are written."""
     why_held: str = ""
     """If it is set, they wait for approval instead."""
+    keeps_personalised: bool = False
+    """Whether the model has personalised tensors that, like their optimiser's state, only the site has."""
     mirror: "RunFiles | None" = None
     """Gets a copy of checkpoints and parameters, so it can take those for which this disk has no room."""
 
@@ -174,6 +176,10 @@ class RemoteFolder(RunFiles):
         waits: whether it must have arrived on return. on_listed: called afterwards, by the thread, with the
         rounds of this device's checkpoints in the run folder. attend: called now and then during any wait.
         """
+        gate = self._control.gate
+        if name == SAMPLE and (gate.policy or gate.has_default_terms):  # it may quote test samples
+            content.close()
+            return
 
         def exchange(ask: Ask) -> None:
             _send(name, content, ask)
@@ -186,7 +192,7 @@ class RemoteFolder(RunFiles):
         except OSError:
             content.close()
             raise
-        self._control.gate.record_upload(name, content.seek(0, os.SEEK_END))
+        gate.record_upload(name, content.seek(0, os.SEEK_END))
         self._begin(exchange, optional="" if waits else name).add_done_callback(lambda _: content.close())
         if waits:
             self._finish(is_patient=True, attend=attend)

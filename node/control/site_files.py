@@ -1,7 +1,9 @@
 """The files of a device with a site folder: they are on its own disk first, and then reach any coordinator.
 
 With `runtime.site_files = "local"`, the coordinator gets only the privacy record, and a placeholder of each
-checkpoint. It chooses and removes placeholders like checkpoints, and the device follows it.
+checkpoint. It chooses and removes placeholders like checkpoints, and the device follows it. If the
+model has personalised tensors, the coordinator gets the model without them, and as a placeholder only the
+shared parameters, from which other devices can continue.
 """
 # See docs/decisions/0076-a-site-owns-its-files.md
 
@@ -27,12 +29,12 @@ from protocol.host.notes import say, warn
 from protocol.host.storage.files import atomic_file, shared_lock
 from protocol.host.storage.run_files import (
     EXPERIMENT,
-    SAMPLE,
     checkpoint_file,
     find_checkpoints,
     parameters_file,
     privacy_file,
 )
+from protocol.stored.personalised import shared_parameters, without_personalised
 from protocol.stored.privacy_spent import read_privacy_spent
 from protocol.stored.rank import has_shard
 from protocol.stored.site_models import HELD, Held, add_snapshot
@@ -175,7 +177,7 @@ class SiteFiles(LocalFiles):
     def begin(self, data: StoredData | None) -> None:
         """Store experiment, schema and custom components; raises RunError."""
         super().begin(data)
-        if not self.mirror:
+        if not self.mirror or self.keeps_personalised:
             self._announced = set(self._saved())
 
     @contextmanager
@@ -212,13 +214,13 @@ class SiteFiles(LocalFiles):
 
     def _upload(self, name: str, *, is_checkpoint: bool) -> None:
         remote, file = self.remote, self.path / name
-        if name == SAMPLE and self._gate.policy:  # it may quote test samples
-            return
-        if self.mirror and not is_checkpoint:
+        if self.mirror and self.keeps_personalised and name == parameters_file(self._device):
+            remote.send(name, without_personalised(file).copy(), waits=True)
+        elif self.mirror and not is_checkpoint:
             remote.send(name, file.open("rb"), waits=True)
         elif not remote.takes_checkpoints:
             return
-        elif self.mirror or name == self._privacy:
+        elif (self.mirror and not self.keeps_personalised) or name == self._privacy:
             remote.send(name, file.open("rb"), waits=False)
         elif is_checkpoint:
             self._announce_newest()
@@ -227,9 +229,8 @@ class SiteFiles(LocalFiles):
         self.remote.wait()  # the answer to the previous placeholder does not list this one
         self._announced = self._announced | {self._newest}
         name = str(checkpoint_file("", self._device, self._newest))
-        self.remote.send(
-            name, BytesIO(PLACEHOLDER), waits=False, on_listed=partial(setattr, self, "_announced")
-        )
+        content = shared_parameters(self.path / name).copy() if self.mirror else BytesIO(PLACEHOLDER)
+        self.remote.send(name, content, waits=False, on_listed=partial(setattr, self, "_announced"))
 
     @contextmanager
     def reading(self, name: str) -> Iterator[Path]:
@@ -238,6 +239,9 @@ class SiteFiles(LocalFiles):
         if not self.mirror and (name != self._privacy or self._has_compared_privacy):
             if name != self._privacy and not own.is_file():
                 raise FileNotFoundError(own)
+            yield own
+            return
+        if self.keeps_personalised and name != self._privacy and own.is_file():
             yield own
             return
         # The device may have run on another host meanwhile, so the coordinator's files count.

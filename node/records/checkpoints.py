@@ -97,10 +97,17 @@ class Checkpoints:
 
     def restore(self, start: Resume) -> None:
         """Load the checkpoint and the parameters that the coordinator names, if any; raises BadInput."""
+        # No other device has the personalised tensors, and untrained ones must not take their place.
+        has_substitute = (start.joins or start.parameters) and not self.files.keeps_personalised
         try:
             state = self._read(start.checkpoint) if start.checkpoint else {}
+            if state.keys() == {"model"}:  # the upload of a site, which has only the shared parameters
+                raise BadInput(
+                    f"{start.checkpoint}: lacks the tensors of model.local, which stayed at the site; start "
+                    f"device {self.welcome.device} on the host and with the --folder that it had"
+                )
         except FileNotFoundError as error:
-            if not (start.joins or start.parameters):
+            if not has_substitute:
                 raise BadInput(
                     f"{error}: is missing, and with runtime.site_files = local the coordinator has no copy; "
                     f"start device {self.welcome.device} on the host and with the --folder that it had"
@@ -108,9 +115,11 @@ class Checkpoints:
             warn(f"{error}: is missing; the device continues without its earlier state")
             state = {}
         except DamagedCheckpoint as error:
-            if not (start.joins or start.parameters):
+            if not has_substitute:
                 remedy = "restore it, or start the device again while a neighbour runs"
-                if self.welcome.device < self.welcome.experiment.aggregation.num_servers:
+                if self.files.keeps_personalised:
+                    remedy = "restore it, or start a new run"
+                elif self.welcome.device < self.welcome.experiment.aggregation.num_servers:
                     remedy = "restore it, or start a new run"
                     if self.files.withdraw_checkpoint(start.checkpoint):
                         remedy = "resume the run again, and the server takes the global model from a client"

@@ -244,7 +244,7 @@ def save_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:
 
     Returns an empty string if the file cannot be written: the other results of the run remain valid.
     """
-    for to_mirror in (False, True) if files.mirror else (False,):
+    for to_mirror in (False, True) if files.mirror and not files.keeps_personalised else (False,):
         try:
             return write_parameters(model, welcome, files, to_mirror=to_mirror)
         except (OSError, SafetensorError) as error:

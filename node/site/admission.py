@@ -7,17 +7,19 @@ from os.path import realpath
 from pathlib import Path
 
 from node.host.run_folder import sees_run_folder
+from node.site.protections import OfferedProtections
 from node.site.record import DisclosureRecord
 from protocol.data.spelling import listed
-from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import loaded_components
 from protocol.experiment.files.site_paths import EARLIER_MODELS
 from protocol.experiment.files.toml_file import dump, files_of_devices
 from protocol.experiment.site_policy.checks import (
     check_code,
+    check_default_settings,
     check_files,
     check_settings,
+    check_working_folder,
     code_files,
     file_hash,
     files_of_site,
@@ -28,6 +30,8 @@ from protocol.host.status import own_status
 from protocol.stored.formats.settings import RELEASE, Release
 from protocol.stored.site import DISCLOSURES, Site
 from protocol.stored.site_history import release_that_began
+from protocol.stored.site_privacy import has_started
+from protocol.stored.site_protections import Protections, remember_protections
 from protocol.wire.messages.from_coordinator import Welcome
 
 _FIRST_WITH_DEFAULT_TERMS = Release(0, 11)
@@ -60,7 +64,7 @@ class Admission:
         Args:
             policy: The site policy, if the site has one.
             welcome: The run, as it was offered.
-            here: Its experiment with the paths of this host.
+            here: Its experiment with the paths of this host, and the site's working folder as `folder`.
             folder: The site folder, whose earlier models may always be used.
             has_coordinator: Whether the run has a coordinator.
         """
@@ -83,31 +87,50 @@ class Admission:
         """The custom components that the site imports, by setting."""
         return loaded_components(self.here, has_coordinator=self.has_coordinator)
 
-    def check(self) -> None:
-        """Raise PolicyRefusal if the terms forbid the run. Only code is read, for its hashes."""
+    def check_terms(self) -> None:
+        """Raise PolicyRefusal for settings, files or code that are forbidden. Only code is read."""
+        files = self._restricted_files()
         if self.policy:
             check_settings(self.policy, self.here)
-            check_files(self.policy, self._restricted_files(), self.welcome.device)
+            check_files(self.policy, files, self.welcome.device)
             check_code(self.policy, self.components)
+        if self.has_default_terms:
+            check_default_settings(self.policy, self.here)
+            if self.policy is None or self.policy.files is None:
+                check_working_folder(self.here, files)
+
+    def check_protections(self, num_samples: int = 0) -> None:
+        """Raise PolicyRefusal if an earlier run had more protection; 0 samples: they are not known yet."""
+        if self.has_default_terms and self.folder:
+            OfferedProtections(self.welcome, self.folder, self.has_coordinator, num_samples).check()
 
     def open_record(self) -> DisclosureRecord:
         """Return the record of the run in the site folder, with an entry that the site has joined."""
         assert self.folder is not None
         site = Site(run_id=self.welcome.run_id, device=self.welcome.device)
-        title = f"All settings of run {site.run_id}, with the paths of this site."
-        settings = dump(self.here, comments=[f"hearsay {self.release}", title])
-        record = DisclosureRecord.open(self.folder / DISCLOSURES / site.folder_name, settings)
+        record = DisclosureRecord.open(self.folder / DISCLOSURES / site.folder_name)
+        if not has_started(record.folder):  # a refused offer must not replace the settings of a real run
+            record.store_settings(self._settings_text())
         record.add("joined", {**dict(site), "release": version("hearsay"), "policy": self.policy})
         return record
 
     def accept(self, record: DisclosureRecord) -> None:
-        """Check the run, record its files, and warn the site's owner; raises PolicyRefusal."""
-        self.check()
+        """Check the run, record its settings and files, and warn the site's owner; raises PolicyRefusal."""
+        assert self.folder is not None
+        self.check_terms()
+        self.check_protections()
+        if self.has_default_terms:  # before this run can replace a record that they follow from
+            remember_protections(self.folder, Protections())
+        record.store_settings(self._settings_text())
         files = [*self.files.values(), *code_files(self.components)]
         record.add("files", {str(file): file_hash(file) or None for file in files})
-        for line in cautions(self.here, self.welcome.device, self.policy):
+        for line in cautions(self.here, self.policy):
             say(f"warning: {line}")
             own_status().note("last_warning", line)
+
+    def _settings_text(self) -> str:
+        title = f"All settings of run {self.welcome.run_id}, with the paths of this site."
+        return dump(self.here, comments=[f"hearsay {self.release}", title])
 
     def _restricted_files(self) -> dict[str, Path]:
         """Return the files without the models of the site folder, and those that the coordinator sends."""
@@ -121,15 +144,9 @@ class Admission:
         return files
 
 
-def cautions(experiment: Experiment, device: int, policy: SitePolicy | None) -> list[str]:
+def cautions(experiment: Experiment, policy: SitePolicy | None) -> list[str]:
     """Return what the owner of a site would not expect of an experiment that the site accepts."""
     lines = []
-    if attack := attackers(experiment).get(device):
-        lines.append(f"[[attack]] makes this site an attacker ({attack.kind}); a site policy can forbid that")
-    elif experiment.attack:
-        lines.append("[[attack]] makes other sites attackers; a site policy can forbid that")
-    if experiment.fault:
-        lines.append("[[fault]] makes sites fail on purpose; a site policy can forbid that")
     data = experiment.data
     has_texts = data.kind == "table" and not data.file.lower().endswith(".npz")
     if has_texts and data.has_encoder and not (policy and policy.columns):

@@ -41,8 +41,8 @@ class DisclosureRecord:
         self._has_failed = False
 
     @classmethod
-    def open(cls, folder: Path, settings: str) -> "DisclosureRecord":
-        """Return the record in a folder, after storing the text of the experiment there."""
+    def open(cls, folder: Path) -> "DisclosureRecord":
+        """Return the record in a folder."""
         record = cls(folder)
         with suppress(OSError):
             for line in (folder / RECORD_EVENTS).read_bytes().splitlines():
@@ -50,9 +50,12 @@ class DisclosureRecord:
                 record._events[content or line] = line.decode(errors="replace")
         with suppress(OSError, ValueError):
             record._totals = _TOTALS.validate_json((folder / RECORD_TOTALS).read_bytes())
-        record._write(RECORD_SETTINGS, settings.encode(errors="replace"))
         record.save()
         return record
+
+    def store_settings(self, text: str) -> None:
+        """Record the settings of the run."""
+        self._write(RECORD_SETTINGS, text.encode(errors="replace"))
 
     def add(self, event: str, content: object) -> None:
         """Record something that happens once, unless the record has the same already."""

@@ -39,7 +39,7 @@ from protocol.host.extras import require_extra
 from protocol.host.notes import note
 from protocol.host.storage.files import temporary_path
 from protocol.host.storage.run_files import parameters_file
-from protocol.stored.personalised import PERSONALISED, personalised_tensors
+from protocol.stored.personalised import PERSONALISED, personalised_tensors, require_personalised
 from protocol.stored.tensor_file import TensorFile
 
 
@@ -138,6 +138,7 @@ def _save_script(run_dir: Path, device: Which, folder: Path, model_format: str) 
     """Save the tensors of a script under plain names, and what `from_pretrained` needs if they allow it."""
     saved = _mean_tensors(run_dir, device)
     file = TensorFile.read(run_dir / parameters_file(min(device) if isinstance(device, Mapping) else device))
+    require_personalised(file.path, file.metadata)
     try:
         wrappers = json.loads(file.metadata.get(WRAPPERS, "[]"))
         text = file.metadata.get(PRETRAINED)

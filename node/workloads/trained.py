@@ -31,7 +31,7 @@ from protocol.experiment.sections.learning import TaskSection
 from protocol.host.notes import note, warn
 from protocol.host.storage import run_files
 from protocol.stored.earlier_run import ModelFiles, start_files
-from protocol.stored.personalised import personalised_tensors, withheld_tensors
+from protocol.stored.personalised import personalised_tensors, require_personalised, withheld_tensors
 from protocol.stored.reading import stored_experiment
 from protocol.stored.tensor_file import TensorFile
 from protocol.wording import first_few
@@ -81,6 +81,8 @@ def _start_from_(
 ) -> None:
     """Load an earlier model, except for personalised tensors that would pass from one site to another."""
     untrained = withheld_tensors(file, device)
+    if experiment.is_evaluation:  # in training, a new device learns layers of its own
+        require_personalised(file.path, file.metadata)
     if untrained:
         effect = "scores use their untrained values" if experiment.is_evaluation else "they start untrained"
         tell(
@@ -106,6 +108,7 @@ def _start_from_(
         )
     load_model_(model, file.path, without=untrained)
     model.personalised_earlier = own - averaged
+    model.no_longer_personalised = (own - untrained).intersection(model.roles.shared)
 
 
 def with_global_model_(module: nn.Module, files: ModelFiles) -> nn.Module:

@@ -1,7 +1,6 @@
 """The note in a site folder that names the site policy for all its later runs."""
 # See docs/decisions/0160-a-site-enforces-its-own-policy.md
 
-import json
 import os
 from contextlib import suppress
 from math import inf
@@ -13,7 +12,7 @@ from protocol.errors import BadInput
 from protocol.experiment.site_policy.policy import SitePolicy, read_site_policy
 from protocol.host.notes import say
 from protocol.host.storage.files import atomic_file, read_stored
-from protocol.stored.site import DISCLOSURES, RECORD_EVENTS, read_site, status_folder
+from protocol.stored.site import status_folder
 
 REMEMBERED = "remembered-policy.json"
 
@@ -52,8 +51,6 @@ def open_site_policy(named: Path | None, folder: Path | None, *, remembers: bool
 def _recall(folder: Path) -> SitePolicy | None:
     file = remembered_policy(folder)
     if file is None:
-        if _had_policy(folder):
-            say(f"warning: the last run in {folder} had a site policy, and this one has none (--site-policy)")
         return None
     if not os.path.lexists(file):
         raise BadInput(
@@ -82,14 +79,3 @@ def _remember(named: Path, folder: Path) -> None:
             "free disk space, or name another folder"
         ) from error
     say(f"{folder} remembers the site policy {file}, also for later runs without --site-policy")
-
-
-def _had_policy(folder: Path) -> bool:
-    """Return whether the last run had a policy; release 0.6 recorded its rules, but not its file."""
-    with suppress(BadInput, OSError, ValueError, LookupError, TypeError):
-        if site := read_site(folder):
-            lines = (folder / DISCLOSURES / site.folder_name / RECORD_EVENTS).read_bytes().splitlines()
-            return any(
-                one["event"] == "joined" and one["content"]["policy"] for one in map(json.loads, lines)
-            )
-    return False

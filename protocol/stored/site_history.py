@@ -4,6 +4,7 @@ from pathlib import Path
 
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import defaults, inactive
+from protocol.experiment.files.site_paths import is_in_folder
 from protocol.experiment.files.toml_file import dump, files_read
 from protocol.experiment.files.toml_text import dotted_items
 from protocol.host.storage.files import read_stored
@@ -13,9 +14,18 @@ from protocol.stored.reading import StoredSettings
 from protocol.stored.site import DISCLOSURES, RECORD_SETTINGS, Site, read_site
 from protocol.stored.site_privacy import has_started
 
-_DISCLOSING = ("data.", "model.local", "task.kind", "privacy.", "attack", "fault", "runtime.site_files")
+_DISCLOSING = (
+    "data.",
+    "model.",
+    "task.",
+    "privacy.",
+    "attack",
+    "fault",
+    "aggregation.secure",
+    "runtime.site_files",
+)
 """The beginnings of the settings that decide what a site reads and sends."""
-_REMEDY = "restore it, since the terms of that run are unknown without it"
+_REMEDY = "restore it, or delete it if the terms of that run no longer matter"
 
 
 def release_that_began(folder: Path, site: Site, here: Experiment) -> Release:
@@ -25,13 +35,14 @@ def release_that_began(folder: Path, site: Site, here: Experiment) -> Release:
     """
     record = folder / DISCLOSURES / site.folder_name
     if has_started(record):
-        begun = _read_settings(record / RECORD_SETTINGS)
+        begun = read_settings(record / RECORD_SETTINGS)
     else:  # releases before 0.6 kept no record
-        begun = _read_settings(folder / EXPERIMENT) if read_site(folder) == site else None
+        begun = read_settings(folder / EXPERIMENT) if read_site(folder) == site else None
     return begun.release if begun and _discloses_the_same(begun, here) else RELEASE
 
 
-def _read_settings(file: Path) -> StoredSettings | None:
+def read_settings(file: Path) -> StoredSettings | None:
+    """Return the settings that a site has stored; None without the file. Raises BadInput."""
     return read_stored(file, lambda content: StoredSettings.parse(content.decode()), _REMEDY)
 
 
@@ -42,6 +53,7 @@ def _discloses_the_same(begun: StoredSettings, here: Experiment) -> bool:
     for key, before in dotted_items(begun.table):
         if key.startswith(_DISCLOSING) and key in defaults() and key in offered and not inactive(here, key):
             has_moved = key in files and Path(str(before)).name == Path(str(offered[key])).name
+            has_moved = has_moved and is_in_folder(files[key], Path(here.folder))
             if before != offered[key] and not has_moved:
                 return False
     return True

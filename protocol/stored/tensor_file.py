@@ -4,7 +4,8 @@ import json
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypedDict
+from tempfile import TemporaryFile
+from typing import BinaryIO, TypedDict
 
 from safetensors import SafetensorError, safe_open
 
@@ -13,6 +14,7 @@ from protocol.errors import BadInput
 LENGTH_BYTES = 8
 """Size of the number that precedes the header; tensors also begin at a multiple of it."""
 METADATA = "__metadata__"
+_BLOCK_BYTES = 2**22
 
 
 class TensorEntry(TypedDict):
@@ -52,6 +54,13 @@ class Excerpt:
                     content += opened.read(len(wanted))
                 to_skip = max(to_skip - len(span), 0)
         return bytes(content)
+
+    def copy(self) -> BinaryIO:
+        """Return an open temporary file with the same content; raises OSError."""
+        copy = TemporaryFile()  # noqa: SIM115  # the caller closes it
+        for offset in range(0, self.size, _BLOCK_BYTES):
+            copy.write(self.read(offset, _BLOCK_BYTES))
+        return copy
 
 
 @dataclass(frozen=True)

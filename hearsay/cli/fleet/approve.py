@@ -1,4 +1,4 @@
-"""`hearsay approve`: puts a model that a site has held back into use."""
+"""`hearsay approve`: accepts a model that a site has held back, or terms that it has refused."""
 
 from pathlib import Path
 from typing import Annotated
@@ -15,11 +15,15 @@ def approve(
         str,
         typer.Option("--run", metavar="ID", help="Approve the model of this run (default: the newest)."),
     ] = "",
+    terms: Annotated[
+        bool,
+        typer.Option("--terms", help="Instead of a model, accept the terms of the last refused run."),
+    ] = False,
 ) -> None:
-    """Put a model that a site has held back into use.
+    """Put a model that a site has held back into use, or accept weaker terms.
 
-    A site holds a model back if its policy says so, or if the model is useless and the old one is not. See
-    `hearsay docs site-policy`.
+    A site holds a model back if its policy says so, or if the model is useless and the old one is not. It
+    refuses a run with less protection than an earlier one had. See `hearsay docs site-policy`.
 
     Example: hearsay approve model
     """
@@ -27,6 +31,11 @@ def approve(
         from protocol.stored.site import read_site
         from protocol.stored.site_models import HELD, add_snapshot, awaiting_approval, held_models, read_held
 
+        if terms and run_id:
+            raise BadInput(f"--run {run_id}: names a model, and --terms approves none; leave one out")
+        if terms:
+            _approve_terms(folder)
+            return
         models = held_models(folder)
         if not models and read_site(folder) is None:
             raise BadInput(f"{folder}: not a site folder with a model; name the --folder of hearsay join")
@@ -47,3 +56,17 @@ def approve(
         except OSError as error:
             raise BadInput(f"{folder}: cannot be written ({error.strerror})") from error
         typer.echo(f"the model of run {site.run_id} is in use")
+
+
+def _approve_terms(folder: Path) -> None:
+    """Give up only the protections that the last refused run lacks, so that no other run can profit."""
+    from protocol.stored.site_protections import SiteTerms
+
+    terms = SiteTerms.read(folder)
+    if terms.refused is None:
+        raise BadInput(
+            f"{folder}: no terms await approval; name the --folder with which hearsay join has refused a run"
+        )
+    SiteTerms(required=terms.required.lowered_to(terms.refused)).write(folder)
+    lost = " and ".join(terms.required.lost_in(terms.refused))
+    typer.echo(f"runs in {folder} no longer need {lost}; join again")

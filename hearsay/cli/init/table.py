@@ -311,5 +311,4 @@ def site_settings(experiment: Experiment, given: Sequence[str]) -> tuple[list[st
     schema = fixed_schema(experiment)
     if is_partial or (schema and schema.dictionary):
         return [LOCAL_FILES], [*notes, 'note: models stay at the sites (runtime.site_files = "local")']
-    advice = f"note: invited sites would upload their models; to keep them there, add --set {LOCAL_FILES}"
-    return [], [*notes, advice]
+    return [], notes

@@ -47,6 +47,8 @@ class FlatModel:
         self.frozen = Frozen(module, self.roles.frozen)
         self.personalised_earlier = frozenset[str]()
         """Tensors that were personalised in the run of `model.start_from`, and are still not averaged."""
+        self.no_longer_personalised = frozenset[str]()
+        """Tensors in x that have kept their personalised values of that run."""
         self._move_into(x)
 
     def _shapes_in_x(self, tensors: Mapping[str, torch.Tensor]) -> dict[str, torch.Size]:
@@ -194,6 +196,11 @@ class FlatModel:
             torch.where(mixed > 0, mixed, own, out=mixed)
             own.copy_(mixed)
         self._has_measured = False
+
+    @property
+    def has_personalised(self) -> bool:
+        """Whether `personalised` may ever return a tensor."""
+        return bool(self.roles.personalised or self.personalised_earlier)
 
     def personalised(self) -> frozenset[str]:
         """Return the tensors that no other device may get from the file of this model."""

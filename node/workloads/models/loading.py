@@ -18,6 +18,7 @@ from node.workloads.language.deepseek import DeepSeek
 from node.workloads.language.transformers_format import EMBEDDING, load_checkpoint_
 from protocol.errors import BadInput
 from protocol.host.storage.run_files import NOT_SHARED
+from protocol.stored.personalised import require_personalised
 
 
 @torch.no_grad()
@@ -28,6 +29,7 @@ def load_model_(model: FlatModel, file: Path, *, without: Collection[str] = ()) 
     scaling, the model applies it from now on.
     """
     saved, metadata = _read(file)
+    require_personalised(file, metadata, unneeded=without)
     saved = {name: tensor for name, tensor in saved.items() if name not in without}
     if isinstance(model.module, DeepSeek) and EMBEDDING in saved:
         load_checkpoint_(model.module, saved, file)

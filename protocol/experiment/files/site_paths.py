@@ -32,6 +32,9 @@ def find_file(key: str, file: Path, folder: Path, device: int, written: str | No
         candidates = [Path(normpath(folder / written))]
     for candidate in (*candidates, folder / name, file):
         if exists(of_device(candidate, device)):  # noqa: PTH110  # `Path.exists` raises without permission
+            is_linked = realpath(of_device(folder / name, device)) == realpath(of_device(candidate, device))
+            if is_linked and not is_in_folder(candidate, folder):  # the owner's link allows a site to read it
+                return folder / name
             is_usual = candidate == file and key in EARLIER_MODELS
             if written is not None and candidate != candidates[0] and not is_usual:
                 _note_fallback(key, of_device(written, device), of_device(candidate, device))
@@ -58,6 +61,11 @@ def find_code(key: str, file: Path, folder: Path, written: str | None) -> Path:
     if by_name.is_file():
         _note_fallback(key, written, str(by_name))
     return by_name
+
+
+def is_in_folder(file: Path, folder: Path) -> bool:
+    """Return whether a path stays in a folder. Links are not followed: the folder's owner has made them."""
+    return file.is_relative_to(folder) and ".." not in file.relative_to(folder).parts
 
 
 def require_distinct(named: Mapping[str, Path], found: Mapping[str, Path], device: int) -> None:

@@ -8,15 +8,15 @@ from pathlib import Path
 
 from protocol.components.imports import imported_files
 from protocol.components.loader import file_of, short
-from protocol.experiment.base.site_files import is_per_device, of_device
+from protocol.experiment.base.site_files import is_per_device, moved_name, of_device
 from protocol.experiment.evaluation import reads_only_test_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import custom_components, device_parts
 from protocol.experiment.files.inactive import value_of
-from protocol.experiment.files.site_paths import EARLIER_MODELS
+from protocol.experiment.files.site_paths import EARLIER_MODELS, is_in_folder
 from protocol.experiment.files.toml_file import files_of_devices, files_read
 from protocol.experiment.sections.privacy import Privacy
-from protocol.experiment.site_policy.policy import RestrictedData, SitePolicy, refusal
+from protocol.experiment.site_policy.policy import RestrictedData, SitePolicy, default_refusal, refusal
 from protocol.experiment.site_policy.requirements import as_text, read_requirements
 from protocol.host.progress import report_progress
 
@@ -114,6 +114,40 @@ def _check_privacy(policy: SitePolicy, experiment: Experiment, required: set[str
     if privacy.delta > Privacy().delta and "privacy.delta" not in required:
         remedy = 'to accept a larger one, add "privacy.delta" to [require]'
         raise refusal(rule, f"privacy.delta must be at most {Privacy().delta:g}", remedy)
+
+
+def check_default_settings(policy: SitePolicy | None, experiment: Experiment) -> None:
+    """Raise PolicyRefusal for settings that a site accepts only if a policy asks for them."""
+    for feature in ("attack", "fault"):
+        if policy is None and feature in restricted_features(experiment):
+            remedy = f'to accept that, join with a site policy that has allow = ["{feature}"]'
+            raise default_refusal(f"the experiment has [[{feature}]]", remedy)
+    required = {one.setting: one for one in read_requirements(policy.require if policy else {})}
+    accepts_seed = "privacy.secret" in required and required["privacy.secret"].is_met_by(value=False)
+    if has_seeded_noise(experiment) and not accepts_seed:
+        raise default_refusal(
+            "with privacy.secret = false, the noise follows from the seed; set it to true",
+            'for a trial, join with a site policy that has "privacy.secret" = false in [require]',
+        )
+
+
+def has_seeded_noise(experiment: Experiment) -> bool:
+    """Return whether a private run trains on the user's data with noise that others can compute."""
+    has_own_data = experiment.data.is_users or bool(experiment.data.file)
+    privacy = experiment.privacy
+    return has_own_data and privacy.is_on and not privacy.secret and not experiment.is_evaluation
+
+
+def check_working_folder(experiment: Experiment, files: Mapping[str, Path]) -> None:
+    """Raise PolicyRefusal unless each file is in the site's working folder, or linked into it."""
+    named = files_read(experiment)
+    for key, file in files.items():
+        if not is_in_folder(file, Path(experiment.folder)):
+            remedy = (
+                f"it is {file}; link it into {experiment.folder} as {moved_name(named[key])}, or list it in "
+                "the files of a site policy"
+            )
+            raise default_refusal(f"{key} names a file outside the site's working folder", remedy)
 
 
 def check_files(policy: SitePolicy, files: Mapping[str, Path], device: int) -> None:

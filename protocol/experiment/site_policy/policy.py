@@ -22,7 +22,7 @@ class SitePolicy(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, ser_json_inf_nan="strings")
 
     files: list[_Name] | None = Field(default=None, description='a list of paths, such as ["site-0.csv"]')
-    """The files and folders that may be read; None allows all."""
+    """The files and folders that may be read; None allows those in the working folder."""
     columns: list[_Name] | None = Field(default=None, description='a list of names, such as ["age"]')
     """The columns of a table that may be used; None allows all."""
     needs_dictionary: bool = Field(default=False, description="true or false")
@@ -93,5 +93,13 @@ def refusal(rule: str, reason: str, private: str = "") -> PolicyRefusal:
         reason: The text for the coordinator. It may quote only the experiment and the rule.
         private: An addition that only the site's own output has.
     """
-    shared = f"refused by the site policy, rule {rule}: {reason}"
+    return _with_private_text(f"refused by the site policy, rule {rule}: {reason}", private)
+
+
+def default_refusal(reason: str, private: str = "") -> PolicyRefusal:
+    """Return a `refusal` by one of the terms that need no policy."""
+    return _with_private_text(f"refused by the site: {reason}", private)
+
+
+def _with_private_text(shared: str, private: str) -> PolicyRefusal:
     return PolicyRefusal(f"{shared}; {private}" if private else shared, shared)

@@ -110,6 +110,13 @@ def write(files, name, content, **options):
         draft.write_bytes(content)
 
 
+@pytest.mark.parametrize("is_site", [False, True])
+def test_generated_samples_stay_at_a_site(exchange, files, is_site):
+    exchange.control.gate.has_default_terms = is_site
+    write(files, "sample.txt", b"a quoted row")
+    assert (exchange.folder / "sample.txt").exists() != is_site
+
+
 def test_files_arrive_whole(exchange, files):
     """A checkpoint may arrive later, but before any other file."""
     write(files, CHECKPOINT, LARGE, is_checkpoint=True)

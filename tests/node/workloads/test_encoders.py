@@ -422,9 +422,9 @@ def test_one_feature_of_a_vector_does_not_suggest_another_unit(num_scaled, warns
 
 
 def test_a_site_is_told_that_its_texts_are_used(init):
-    [line] = cautions(init("tickets-{device}.csv", "data.text=body")[0], 0, None)
+    [line] = cautions(init("tickets-{device}.csv", "data.text=body")[0], None)
     assert "texts in body" in line
-    assert not cautions(init("windows-{device}.npz", "data.encoder=own:spread")[0], 0, None)
+    assert not cautions(init("windows-{device}.npz", "data.encoder=own:spread")[0], None)
 
 
 def test_hashed_texts_send_no_statistics(init):
