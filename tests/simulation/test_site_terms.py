@@ -7,6 +7,7 @@ from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
 import hearsay
+from coordinator.results.folder.run_folder import new_run_id
 from hearsay.cli.app import app
 from hearsay.cli.fleet.issuing import update_invitations
 from node.workloads.export import export_model
@@ -15,6 +16,7 @@ from protocol.errors import BadInput
 from protocol.stored.reading import stored_experiment
 from tests.simulation.hospitals import Hospitals, patients
 from tests.simulation.plan import COORDINATOR
+from tests.simulation.system import IMPORTED
 
 UPLOADS = {"site_files": "coordinator"}
 PERSONAL = {"hidden": [4], "local": ["1"]}
@@ -74,12 +76,13 @@ def test_a_site_refuses_what_only_a_simulation_needs(hospitals, settings, reason
     assert reason in fleet.output(0)
 
 
-def test_only_the_owner_accepts_less_protection_even_under_an_old_run_id(hospitals):
+def test_only_the_owner_accepts_less_protection_even_under_an_old_run_id(hospitals, monkeypatch):
+    monkeypatch.setitem(IMPORTED, new_run_id, lambda _: "always-the-same")
     hospitals.set_policy(adopt="manual")
     assert hospitals.run().exit_codes == [0, 0]
     assert approve(hospitals, "--terms") == [2, 2]
     for approval in ([0, 0], [2, 2]):
-        shutil.rmtree(hospitals.hub / "run")  # the simulation then draws the same ID
+        shutil.rmtree(hospitals.hub / "run")
         fleet = hospitals.run(runtime=UPLOADS)
         assert (fleet.exit_codes, fleet.messages(0, "header_read")) == ([5, 5], [])
         assert 'it lacks runtime.site_files = "local"; to accept that, run hearsay approve' in fleet.output(0)
@@ -111,8 +114,11 @@ def test_personalised_tensors_stay_at_the_site_and_nothing_replaces_them(hospita
 
     again = PERSONAL | {"start_from": "first"}
     evaluation = hospitals.run("evaluation", rounds=0, model=again, **settings)
-    assert evaluation.summary.metrics_mean["loss"] == pytest.approx(first.summary.metrics_mean["loss"])
-    exposing = hospitals.run("exposing", rounds=0, model={"hidden": [4], "start_from": "model"}, **settings)
+    assert evaluation.summary.metrics_mean["test_loss"] == pytest.approx(
+        first.summary.metrics_mean["test_loss"]
+    )
+    shared = {"hidden": [4], "start_from": "model"}
+    exposing = hospitals.run("exposing", model=shared, aggregation={"kind": "none"}, **settings)
     assert "which would leave the site" in exposing.output(COORDINATOR)
     shutil.rmtree(hospitals.folders[0])
     assert "join with the --folder of that run" in hospitals.run("lost", model=again, **settings).output(0)
