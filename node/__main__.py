@@ -205,8 +205,8 @@ def _run(args: argparse.Namespace) -> int:
     check_device_options(args)
     if args.worker is not None and (args.worker < 0 or args.device is not None):
         raise BadInput(f"--worker {args.worker}: use a number from 0 on, and leave out --device")
-    if args.site_policy and not args.invitation:
-        raise BadInput(f"--site-policy {args.site_policy}: only an invited site has one; add --invitation")
+    if args.site_policy and not (args.invitation or args.folder):
+        raise BadInput(f"--site-policy {args.site_policy}: only a site has one; add --invitation or --folder")
     policy = open_site_policy(args.site_policy, args.folder)
     terminated = Termination()
     loads_first = args.key is not None  # torch can load while the key file does not exist yet

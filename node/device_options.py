@@ -90,7 +90,7 @@ def add_device_options(parser: argparse.ArgumentParser) -> None:
         "--site-policy",
         metavar="FILE",
         type=Path,
-        help="with --invitation: refuse experiments that break the rules in FILE, as for `hearsay join`",
+        help="with --invitation or --folder: refuse experiments that break the rules in FILE",
     )
 
 

@@ -1,14 +1,17 @@
 """Whole runs of devices with folders of their own."""
 
 import shutil
+from pathlib import Path
 
 import numpy as np
 import pytest
 from safetensors.numpy import load_file
 
 from node.host.site_folder import SiteFolder
+from protocol.experiment.site_policy.checks import file_hash
 from protocol.host.storage.run_files import find_checkpoints
 from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.stored.remembered_policy import open_site_policy
 from protocol.stored.site import Site
 from protocol.wire.file_transfer import PLACEHOLDER
 from tests.support import ROOT
@@ -93,10 +96,14 @@ def test_sites_finish_and_predict_without_coordinator(hold, start, commands, tmp
     lab = tmp_path / "lab"
     lab.mkdir()
     (lab / "net.py").write_text("from torch import nn\ndef build(): return nn.Linear(4, 3)\n")
-    iris = ROOT / "examples/iris.csv"
+    iris = Path(shutil.copy(ROOT / "examples/iris.csv", lab))
+    policy = lab / "policy.toml"
+    policy.write_text(f'require.privacy.secret = false\ncomponents.net = "{file_hash(lab / "net.py")}"\n')
+    for device in range(2):
+        open_site_policy(policy, tmp_path / f"site-{device}")
     (lab / "iris.toml").write_text(
         f'[data]\nkind = "table"\nfile = "{iris}"\nlabel = "species"\n[model]\nkind = "net:build"\n'
-        "[privacy]\nnoise_multiplier = 0.5\n"
+        "[privacy]\nnoise_multiplier = 0.5\nsecret = false\n"
     )
     hold.after(5)
     run, devices = start(lab / "iris.toml", *SETTINGS, LOCAL, "runtime.liveness_wall_s=5")

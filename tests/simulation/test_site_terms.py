@@ -118,7 +118,9 @@ def test_personalised_tensors_stay_at_the_site_and_nothing_replaces_them(hospita
         first.summary.metrics_mean["test_loss"]
     )
     shared = {"hidden": [4], "start_from": "model"}
-    exposing = hospitals.run("exposing", model=shared, aggregation={"kind": "none"}, **settings)
+    common = hospitals.write(0, patients(0), "all.csv")
+    shutil.copy(common, hospitals.homes[1])
+    exposing = hospitals.run("exposing", model=shared, data={"file": "all.csv"}, **settings)
     assert "which would leave the site" in exposing.output(COORDINATOR)
     shutil.rmtree(hospitals.folders[0])
     assert "join with the --folder of that run" in hospitals.run("lost", model=again, **settings).output(0)
