@@ -26,7 +26,7 @@ from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.workers import with_worker_size, worker_size
-from protocol.host import memory
+from protocol.host.cgroup import free_memory_bytes
 from protocol.host.memory import memory_shortage, require_free_memory
 from protocol.host.notes import note
 from protocol.host.system import raise_descriptor_limit
@@ -52,7 +52,7 @@ def why_no_processes(experiment: Experiment, sizes: Sizes | None, gpus: Sequence
         and not sizes.why_no_gpus
         and fits_in_workers(experiment, gpus, sizes)
     ):
-        if problem := capacity(experiment, gpus, sizes, memory.free_memory_bytes()).problem:
+        if problem := capacity(experiment, gpus, sizes, free_memory_bytes()).problem:
             return f"with a process each, {problem}"
     else:
         run = footprint(experiment, sizes)

@@ -180,6 +180,8 @@ def on_gpus(monkeypatch):
             "coordinator.launch.resources.host_share.usable_cores": cores,
             "coordinator.launch.resources.workers.raise_descriptor_limit": 4096,
             "protocol.host.memory.free_memory_bytes": host_gib * GIB,
+            "coordinator.launch.resources.memory.free_memory_bytes": host_gib * GIB,
+            "coordinator.launch.resources.placement.free_memory_bytes": host_gib * GIB,
             "hearsay.cli.doctor.doctor.probe": facts,
         }.items():
             monkeypatch.setattr(name, lambda *_, value=value: value)

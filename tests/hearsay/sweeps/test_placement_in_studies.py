@@ -130,7 +130,7 @@ def test_jobs_spread_over_gpus(jobs, expected):
 def test_workers_of_a_sweep_use_the_gpus(monkeypatch, jobs, worker_size):
     """A CUDA context for each device would not fit. Runs that share a GPU have one worker each."""
     monkeypatch.setattr("coordinator.launch.resources.host_share.usable_cores", lambda: 64)
-    monkeypatch.setattr("protocol.host.memory.free_memory_bytes", lambda: 2**36)
+    monkeypatch.setattr("coordinator.launch.resources.placement.free_memory_bytes", lambda: 2**36)
     placement = place_run(
         in_workers(run_of(32, "auto")), [gpu(0, 4), gpu(1, 4)], surveyed(), HostShare(0, jobs)
     )
