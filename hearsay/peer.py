@@ -275,11 +275,6 @@ class Peer:
             if state.keys() == {_STEPS_ALONE}:  # a checkpoint of the script alone begins a new run
                 state = {}
             with self._leaving_on_error():
-                if state and (baseline := os.environ.get("HEARSAY_COMPARE")):
-                    raise BadInput(
-                        f"peer.load_state_dict: the baseline {baseline} must start at round 0, not from the "
-                        "checkpoint of another run; keep checkpoints in $HEARSAY_OUT, or leave out --compare"
-                    )
                 if self._open().load_state_dict(state) and self.rank == 0:
                     note(f"device {self.device} continues from a checkpoint, at round {self.round}")
 

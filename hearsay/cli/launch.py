@@ -25,8 +25,8 @@ def launch(
         typer.Option(
             metavar="NAMES",
             help="Baselines to run as well, separated by commas. `isolated`: no communication. `ideal`: no "
-            "packet loss, airtime or radio energy. `faultless`: no planned faults. The script runs "
-            "again, so it should save its files in $HEARSAY_OUT.",
+            "packet loss, airtime or radio energy. `faultless`: no planned faults. Baselines run "
+            "first, each in a working folder of its own.",
         ),
     ] = "",
     insecure: Annotated[
@@ -53,13 +53,13 @@ def launch(
     Example: hearsay launch net.toml -- python train.py --epochs 3
     """
     from coordinator.control.interrupt import Interrupt
-    from coordinator.launch.scripts.launcher import RUNS_AGAIN, ScriptLauncher
+    from coordinator.launch.scripts.launcher import ScriptLauncher
     from coordinator.launch.scripts.user_script import UserScript
+    from coordinator.results.folder.run_folder import new_run_id
     from coordinator.run import run_and_compare
     from hearsay.terminal.console import open_console
     from hearsay.terminal.live_view import LiveView
     from protocol.experiment.files.toml_file import load_for_script
-    from protocol.host.notes import note
     from protocol.stored.begun import as_begun
 
     console = open_console(stderr=as_json)
@@ -71,11 +71,11 @@ def launch(
             raise BadInput(NEEDS_OUT)
         experiment = load_for_script(as_begun(file, out if resumes else None), overrides or ())
         baselines = parse_baselines(compare, file, overrides or (), command)
+        if baselines:  # they come first, and the advice after a stop names this folder
+            out = out or Path("runs") / new_run_id(experiment)
         launcher = ScriptLauncher(
             UserScript.of(command), insecure, terminal=lambda: sys.stderr if as_json else sys.stdout
         )
-        if compare:
-            note(f"--compare: {RUNS_AGAIN}")
         with (
             Interrupt.caught() as interrupt,
             serving_page(out or Path("runs"), console, live=live, port=port),

@@ -1,6 +1,7 @@
 """The rounds of a device whose local steps are a user's script: `ScriptRounds.step`."""
 # See docs/decisions/0080-a-script-runs-the-same-round.md
 
+import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from operator import gt
@@ -402,6 +403,11 @@ class ScriptRounds:
         """Continue from such a state, or return False if it is empty; raises BadInput if it does not fit."""
         if not plain:
             return False
+        if (baseline := os.environ.get("HEARSAY_COMPARE")) and not self.stored.has_own_checkpoints:
+            raise BadInput(
+                f"peer.load_state_dict: the baseline {baseline} must start at round 0, not from the "
+                "checkpoint of another run; move that away, or leave out --compare"
+            )
         averager = self._averager
         model = self._model
         state = read_state(plain, self._experiment, model, self.group.rank)

@@ -48,7 +48,8 @@ class StoredModel:
         """What an earlier process has stored, until the run has begun."""
         self._rounds = 0
         """The number of rounds of the last model that this process has stored or begun with."""
-        self._has_own_checkpoints = False
+        self.has_own_checkpoints = False
+        """Whether the script has saved the state of its peer in this run."""
         self._has_stored_alone = False
         """Whether the site has stored its model since it lost all neighbours and began to train alone."""
         self._first: torch.Tensor | None = None
@@ -80,7 +81,7 @@ class StoredModel:
         self._first = state["first"]
         self.allows_unaveraged = state.get("allows_unaveraged", True)
         may_load = trainer_facts().may_load_state and not epochs
-        self._has_own_checkpoints = state["has_own_checkpoints"] and may_load
+        self.has_own_checkpoints = state["has_own_checkpoints"] and may_load
         self.watch.load_state_dict(state.get("watch", {}))
         is_loaded = not epochs and self._has_loaded_weights(state)
         if not is_loaded:
@@ -88,7 +89,7 @@ class StoredModel:
         return StoredRounds(
             rounds=state["rounds"],
             air_s=state["air_s"],
-            has_own_checkpoints=self._has_own_checkpoints,
+            has_own_checkpoints=self.has_own_checkpoints,
             is_loaded=is_loaded,
             epochs=epochs,
             has_finished=files.finished.exists(),
@@ -155,16 +156,16 @@ class StoredModel:
             has_own = aggregation.kind == "gossip" and aggregation.method == "mixing" and not averager.secure
             if found and has_own and found["rounds"] == first.stored.rounds:
                 self._model.restore_(found["x"], {})
-            self._has_own_checkpoints |= first.stored.has_own_checkpoints
+            self.has_own_checkpoints |= first.stored.has_own_checkpoints
             if first.stored.rounds and not first.stored.is_loaded:
                 self.watch.expect_position(
                     first.stored.rounds,
                     self._welcome.experiment.training.nominal_local_steps,
-                    has_own_checkpoints=self._has_own_checkpoints,
+                    has_own_checkpoints=self.has_own_checkpoints,
                 )
             if not first.stored.epochs:
                 say(_describe(self._welcome.device, first.stored))
-        if found and aggregation.kind == "none" and not self._has_own_checkpoints:
+        if found and aggregation.kind == "none" and not self.has_own_checkpoints:
             round_ = found["rounds"]  # it has no neighbour that could tell it the round
         self._rounds = round_
         return round_
@@ -187,8 +188,8 @@ class StoredModel:
 
     def note_own_checkpoint(self, averager: Averager, rounds: int, x: torch.Tensor) -> None:
         """Record that the script saves the state of its peer, and so will choose the round to continue at."""
-        if not self._has_own_checkpoints:
-            self._has_own_checkpoints = True
+        if not self.has_own_checkpoints:
+            self.has_own_checkpoints = True
             if rounds:
                 self._write_model(averager, rounds, x)
 
@@ -249,7 +250,7 @@ class StoredModel:
             "rounds": rounds,
             "air_s": averager.radio.air_s,
             "spent_j": averager.radio.spent_j,
-            "has_own_checkpoints": self._has_own_checkpoints,
+            "has_own_checkpoints": self.has_own_checkpoints,
             "allows_unaveraged": self.allows_unaveraged,
             "x": x,
             "first": self._first,

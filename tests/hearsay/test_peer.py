@@ -97,10 +97,14 @@ def test_first_model_replaces_buffers_unless_they_are_local():
 
 
 def test_baseline_does_not_continue_from_the_checkpoint_of_the_run(monkeypatch):
+    saved = {}
+
     def script(_):
         with hearsay.join(nn.Linear(1, 1)) as peer:
-            peer.load_state_dict(peer.state_dict())
+            peer.load_state_dict(saved)
+            saved.update(peer.state_dict())
 
+    rehearse(scripted(devices=1), script=script)
     monkeypatch.setenv("HEARSAY_COMPARE", "ideal")
     with pytest.raises(hearsay.BadInput, match="baseline ideal must start at round 0"):
         rehearse(scripted(devices=1), script=script)

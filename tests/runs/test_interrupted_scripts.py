@@ -373,12 +373,43 @@ def test_a_resume_without_a_stored_model_keeps_the_earlier_ones(start, tmp_path)
 
 def test_a_stopped_baseline_is_resumed_with_its_run(start, tmp_path):
     script = COUNTING_SCRIPT.replace("== 5 and", '== 5 and __import__("os").environ["HEARSAY_COMPARE"] and')
+    script = script.replace('f"waits-', f'f"{tmp_path}/waits-')  # a baseline has another working folder
     (tmp_path / "train.py").write_text(script)
     process = start(*LAUNCH, "--compare=isolated")
-    wait_for_round_five(process, tmp_path)
+    wait_until(lambda: len(list(tmp_path.glob("waits-*"))) == 2, process)
     process.send_signal(signal.SIGINT)
     assert "train.py continues the run" in finish(process, 130)
-    assert "hearsay resume run -- " in finish(start("status", "run", script=()))
+    assert "hearsay resume run -- " in finish(start("status", "run", script=()), 1)
     finish(start("resume", "run", "--no-figure"))
     summary = json.loads((tmp_path / "run/summary.json").read_text())
     assert summary["compare"]["isolated"]["how"] == "finished"
+    assert_counted_each_round(tmp_path / "run", 2)
+
+
+CONTINUES_ITS_FILE = """\
+import os, pathlib, torch, hearsay
+with hearsay.join(torch.nn.Linear(1, 1)) as peer:
+    peer.step(1.0)
+name = os.environ["HEARSAY_COMPARE"] or "seed " + os.environ["HEARSAY_SEED"]
+if peer.device == 0:
+    with open("saved/history", "a") as file:
+        file.write(f", {name}")
+    pathlib.Path(ABSOLUTE).write_text(name)
+"""
+
+
+def test_run_baselines_and_points_never_continue_the_files_of_each_other(start, tmp_path):
+    def history_in(run):
+        return (tmp_path / run / "work" / tmp_path.relative_to("/") / "saved/history").read_text()
+
+    (tmp_path / "train.py").write_text(CONTINUES_ITS_FILE.replace("ABSOLUTE", repr(str(tmp_path / "last"))))
+    (tmp_path / "saved").mkdir()
+    (tmp_path / "saved/history").write_text("earlier")
+    finish(start(*LAUNCH, "--compare=isolated", "--set=seed=0"))
+    assert (tmp_path / "last").read_text() == "seed 0"
+    assert history_in("run/compare/isolated") == "earlier, isolated"
+    finish(start("sweep", "net.toml", "seed=1,2", "--out=sweep"))
+    assert history_in("sweep/points/seed=2") == "earlier, seed 0, seed 2"
+    finish(start(*LAUNCH, "--compare=isolated,ideal", "--set=seed=0", "--resume"))
+    assert history_in("run/compare/ideal") == ", ideal"
+    assert (tmp_path / "saved/history").read_text() == "earlier, seed 0"

@@ -66,7 +66,7 @@ def test_ctrl_c_ends_the_scripts_and_keeps_the_results(start, tmp_path):
 def test_each_copy_and_baseline_saves_in_a_folder_of_its_own(start, tmp_path):
     options = ("--compare", "ideal", "--no-figure", "--out", "run")
     code, _, stderr = finish(start("launch", "net.toml", *options, *SCRIPT, "2"))
-    assert (code, "HEARSAY_OUT" in stderr) == (0, True), stderr
+    assert code == 0, stderr
     for device in range(2):
         saved = f"outputs/device-{device}/saved"
         assert [(tmp_path / run / saved).read_text() for run in ("run", "run/compare/ideal")] == ["", "ideal"]

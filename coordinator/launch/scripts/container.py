@@ -14,7 +14,7 @@ import signal
 import socket
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from select import select
@@ -99,7 +99,8 @@ class ScriptHost:
             while not self.is_stopped and coordinator.read(1) != b"":
                 if select([listener], [], [], LOOK_WALL_S)[0]:
                     with listener.accept()[0] as connection:
-                        code = self._run(connection)
+                        with ExitStack() as cleanup:
+                            code = self._run(connection, cleanup)
                         with suppress(OSError):  # the coordinator was killed
                             connection.sendall(str(code).encode())
         return code if code >= 0 else EXIT_SIGNAL - code
@@ -110,15 +111,23 @@ class ScriptHost:
         if self._script:
             self._script.signal(number)
 
-    def _run(self, connection: socket.socket) -> int:
+    def _run(self, connection: socket.socket, cleanup: ExitStack) -> int:
         """Run one copy, and repeat its log on stdout for `docker compose logs`; return its exit code."""
         with connection.makefile("rb", buffering=0) as unbuffered:  # signals follow the line
             request = json.loads(unbuffered.readline())
         log = Path(request["log"])
         echo = self._echoes.setdefault(log, Echo(log, lambda _: False))
         environment = {**os.environ, **self.variables, **request["environment"]}
+        words, folder = self.words, Path.cwd()
+        if environment.get("HEARSAY_COMPARE"):  # these modules load all settings
+            from coordinator.launch.scripts.launcher import apart_from_other_runs
+            from coordinator.launch.scripts.user_script import UserScript
+
+            given = UserScript(tuple(words), folder)
+            apart = cleanup.enter_context(apart_from_other_runs(given, log.parent.parent, log.stem))
+            words, folder = apart.words, apart.folder
         try:
-            script = LocalScript.start(self.words, Path.cwd(), environment, log)
+            script = LocalScript.start(words, folder, environment, log)
         except OSError as error:
             with suppress(OSError), log.open("a", encoding="utf-8") as output:
                 output.write(f"{self.words[0]}: cannot be started in the container ({error.strerror})\n")

@@ -4,8 +4,9 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
+from math import inf
 from pathlib import Path
 from typing import ClassVar, TextIO
 
@@ -20,13 +21,14 @@ from coordinator.launch.scripts.process import LocalScript
 from coordinator.launch.scripts.script_processes import ScriptProcesses
 from coordinator.launch.scripts.user_environment import restored
 from coordinator.launch.scripts.user_script import EXAMPLE, UserScript, read_record
+from coordinator.launch.scripts.working_folder import in_own_folder
 from coordinator.results.folder.run_folder import COMPARE
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sharding import SHARDING_VARIABLE, Sharding
 from protocol.host.network.connections import Keys
 from protocol.host.network.keys import JoinKey, key_file
-from protocol.host.storage.run_files import EXPERIMENT
+from protocol.host.storage.run_files import EXPERIMENT, WORK
 from protocol.host.system import raise_descriptor_limit
 
 OUTPUTS = "outputs"
@@ -49,6 +51,8 @@ class ScriptLauncher:
     terminal: Callable[[], TextIO] | None = None
     """Returns the stream for the output of device 0; None: it stays in its log file."""
     share: HostShare = WHOLE_HOST
+    is_of_sweep: bool = False
+    """Whether the run is one of several, each of which needs a working folder of its own."""
     _failures: list[str] = field(default_factory=list)
     """How scripts have failed after their runs."""
     _gpus: ScriptGpus = field(default_factory=ScriptGpus)
@@ -86,14 +90,21 @@ class ScriptLauncher:
         users = {
             name: value for name, value in restored(dict(os.environ)).items() if name not in _OF_OUTER_JOB
         }
-        with key_file(key) if key else nullcontext() as file:
+        run_dir = logs.parent.absolute()
+        is_apart = self.is_of_sweep or _is_baseline(run_dir)
+        with (
+            key_file(key) if key else nullcontext() as file,
+            apart_from_other_runs(self.script, run_dir) if is_apart else nullcontext(self.script) as script,
+        ):
+            if is_apart:
+                users["PWD"] = str(script.folder)
             node = ["--coordinator", url, *(("--key", str(file)) if file else ("--insecure",))]
 
             def spawn(device: int, log: Path) -> LocalScript:
                 gpu = self._gpus.variables_of(device)
                 own = variables_of(experiment, device, node) | places_of(device, logs.parent)
                 environment = defaults_of_script(experiment) | users | own | gpu
-                return LocalScript.start(self.script.words, self.script.folder, environment, log)
+                return LocalScript.start(script.words, script.folder, environment, log)
 
             processes = ScriptProcesses(self.script.words[0], spawn, logs, self.terminal)
             with processes.started(experiment.devices, self._interrupt):
@@ -137,8 +148,23 @@ def places_of(device: int, run_dir: Path) -> dict[str, str]:
     """Return the variables by which a copy keeps its files apart from those of other copies and runs."""
     out = run_dir.absolute() / OUTPUTS / f"device-{device}"
     out.mkdir(parents=True, exist_ok=True)
-    is_baseline = run_dir.parent.name == COMPARE and (run_dir.parent.parent / EXPERIMENT).exists()
-    return {"HEARSAY_OUT": str(out), "HEARSAY_COMPARE": run_dir.name if is_baseline else ""}
+    return {"HEARSAY_OUT": str(out), "HEARSAY_COMPARE": run_dir.name if _is_baseline(run_dir) else ""}
+
+
+def apart_from_other_runs(
+    script: UserScript, run_dir: Path, part: str = ""
+) -> AbstractContextManager[UserScript]:
+    """Give a command a working folder in its run folder; part: a subfolder for one container."""
+    compared = run_dir.parent.parent
+    # A baseline normally comes first. One that is added later must not find the checkpoints of the run.
+    is_late = _is_baseline(run_dir) and (compared / OUTPUTS).exists()
+    return in_own_folder(
+        script, run_dir / WORK / part, (compared / EXPERIMENT).stat().st_mtime if is_late else inf
+    )
+
+
+def _is_baseline(run_dir: Path) -> bool:
+    return run_dir.parent.name == COMPARE and (run_dir.parent.parent / EXPERIMENT).exists()
 
 
 def cannot_extend(folder: Path) -> BadInput:

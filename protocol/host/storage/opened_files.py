@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from protocol.host.bundled import PACKAGES
-from protocol.host.storage.run_files import PARTIAL
+from protocol.host.storage.run_files import PARTIAL, WORK
 from protocol.host.system import KERNEL_FOLDERS
 
 JOURNAL = ".opened"
@@ -33,7 +33,9 @@ class FileWatch:
     """An audit hook that reports the first read and the first write of each file below a project's folder."""
 
     def __init__(self, project: Path, run_dir: Path, report: Callable[[Opening], None]) -> None:
-        self._inside = prefixes(project)
+        self._mirror = str(run_dir.absolute() / WORK)
+        """A script runs below this folder, in which the user's files have their full paths."""
+        self._inside = prefixes(str(project).removeprefix(self._mirror))
         self._ignored = prefixes(run_dir, *KERNEL_FOLDERS, *_INSTALLED)
         self._report = report
         self._seen: set[tuple[str, bool]] = set()
@@ -51,6 +53,7 @@ class FileWatch:
             path = os.path.abspath(os.fsdecode(name))  # noqa: PTH100  # `resolve` would follow links
             if path.endswith(".pyc") and not writes:
                 path = source_from_cache(path)
+            path = path.removeprefix(self._mirror)
             is_watched = path.startswith(self._inside) and not path.startswith(self._ignored)
             if is_watched and (path, writes) not in self._seen:
                 opening = path, WRITTEN if writes else Path(path).stat().st_mtime_ns
