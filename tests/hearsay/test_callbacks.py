@@ -131,6 +131,22 @@ def test_sampled_trainers_count_only_their_own_rounds_and_end_with_the_servers_m
     assert not all_warnings(first) + all_warnings(later)
 
 
+@pytest.mark.parametrize("train", [train_by_transformers, train_by_lightning])
+def test_trainers_stop_at_a_layer_that_is_not_averaged(train, tmp_path, monkeypatch):
+    """The optimiser holds the bias, which is frozen only while the callback joins."""
+
+    def join_with_frozen_bias(model, *arguments, **options):
+        [bias] = (one for name, one in model.named_parameters() if name.endswith("bias"))
+        bias.requires_grad_(False)
+        peer = hearsay.join(model, *arguments, **options)
+        bias.requires_grad_(True)
+        return peer
+
+    monkeypatch.setattr("hearsay.callbacks.base.join", join_with_frozen_bias)
+    with pytest.raises(hearsay.BadInput, match=r'model.shared = \["(classifier.)?layer.bias"\]'):
+        rehearse(EXPERIMENT, script=lambda device: train(device, tmp_path, 1, resumes=False))
+
+
 def test_trainer_reports_the_loss_of_the_steps_that_count(tmp_path, monkeypatch):
     losses = []
     forward = Classifier.forward

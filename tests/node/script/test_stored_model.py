@@ -7,7 +7,10 @@ import pytest
 import torch
 
 import hearsay
-from node.script.stored_model import StoredModel
+from node.host.checkpoint import read_checkpoint
+from node.host.processor import CPU
+from node.script.stored_model import StoredModel, try_to_write
+from node.script.trainer_facts import TrainerFacts, joining_with
 
 AVERAGER = SimpleNamespace(secure=None, is_cut_off=False, radio=SimpleNamespace(air_s=0.0, spent_j=0.0))
 FIRST, OTHER, WAY = torch.randn(3, 1000, generator=torch.Generator().manual_seed(0))
@@ -36,6 +39,31 @@ def stopped(tmp_path):
 def test_only_a_checkpoint_wins_over_the_stored_model(stopped, tmp_path, x, is_restored):
     found = process(x).find(tmp_path)
     assert (found.rounds, found.is_loaded) == (7, not is_restored)
+
+
+@pytest.mark.parametrize("has_checkpoint", [True, False])
+def test_a_trainer_that_loads_none_of_its_checkpoints_gets_the_stored_round(
+    stopped, tmp_path, has_checkpoint
+):
+    stopped.note_own_checkpoint(AVERAGER, 8, FIRST + WAY)
+    with joining_with(TrainerFacts(may_load_state=has_checkpoint)):
+        assert process(FIRST).find(tmp_path).has_own_checkpoints == has_checkpoint
+
+
+@pytest.mark.parametrize("is_earlier", [True, False])
+def test_only_a_run_of_an_earlier_release_may_go_on_without_averaging_all_layers(
+    stopped, tmp_path, is_earlier
+):
+    [file] = tmp_path.glob("checkpoints/*")
+    state = read_checkpoint(file, CPU)
+    try_to_write(
+        file, {key: one for key, one in state.items() if not is_earlier or key != "allows_unaveraged"}
+    )
+    for rounds in (8, 9):
+        resumed = process(FIRST)
+        resumed.find(tmp_path)
+        assert resumed.allows_unaveraged == is_earlier
+        assert resumed.save(AVERAGER, rounds, FIRST + WAY)
 
 
 def test_another_run_starts_anew(stopped, tmp_path):
