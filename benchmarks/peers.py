@@ -30,7 +30,7 @@ from protocol.experiment.files.resolve import parse
 
 DEVICES = 8
 GOALS = {"100k": {"zmq": 1.0, "gloo": 1.3}, "1.6M": {"zmq": 0.7, "gloo": 0.9}}
-"""Largest ratio of the median round to Decent-DP's, by model size and transport."""
+"""Largest ratio of the median round to Decent-DP's, by model size and transport, both with shared memory."""
 ROUNDS = {"100k": 400, "1.6M": 120}
 """Many times the first rounds, in which each buffer passes a socket once on its way to each partner."""
 HIVEMIND_ROUNDS = 5
@@ -82,7 +82,7 @@ def main() -> None:
             for transport, limit in GOALS[params].items():
                 ratio = Round(*np.median(np.divide(measured[transport], measured["Decent-DP"]), axis=0))
                 print(f"{params}, {transport} over Decent-DP: mean {ratio[1]:.2f}, CPU {ratio.cpu_s:.2f}")
-                name = f"random pairs over {transport} to Decent-DP, {DEVICES} devices, {params}"
+                name = f"random pairs, shared memory ({transport}) to Decent-DP, {DEVICES} devices, {params}"
                 goals.append(Goal(name, ratio.median_wall_s, limit))
     judge(goals)
 
@@ -91,6 +91,7 @@ def pairs_experiment(params: str, transport: str, rounds: int) -> Experiment:
     """Return the case of `hearsay bench latency` with random pairs instead of a ring."""
     case = Case(devices=DEVICES, params=params, transport=transport, radio="ideal")
     table = settings(case, WARMUP_ROUNDS + rounds) | {"graph": {"kind": "random_pairs"}}
+    table["transport"] = {"kind": transport, "shared_memory": True}  # for which the goals were set
     return parse(table, source="benchmarks.peers")
 
 

@@ -145,7 +145,7 @@ def _traits(record: CaseRecord) -> dict[str, str]:
         "params": case.params,
         "method": case.method,
         "processor": record.processor,
-        "transport": case.transport + (LOCK_MARK if record.bound_by_interpreter_lock else ""),
+        "transport": record.labelled.transport + (LOCK_MARK if record.bound_by_interpreter_lock else ""),
         "radio": case.radio,
         "launcher": case.launcher,
     }

@@ -21,7 +21,6 @@ from protocol.experiment.files.resolve import parse
 from protocol.experiment.files.toml_file import dump
 from protocol.experiment.files.toml_text import parse_toml
 from protocol.experiment.sections.radio import Radio
-from protocol.experiment.sections.runtime import Transport
 
 WARMUP_ROUNDS = 5
 """Rounds at the start of a run that are not counted. In the first one sockets connect and torch sets up its
@@ -36,10 +35,13 @@ and not a fault."""
 SNR_DB = 13.2
 """SNR at which QPSK loses 1 % of packets of 512 bytes."""
 _TRANSPORTS: dict[str, Table] = {
-    **{kind: {"kind": kind} for kind in get_args(Transport.model_fields["kind"].annotation)},
+    "zmq": {"kind": "zmq", "shared_memory": True},
+    "memory": {"kind": "memory"},
+    "gloo": {"kind": "gloo", "shared_memory": False},
+    "nccl": {"kind": "nccl"},
     "tcp": {"kind": "zmq", "shared_memory": False},
 }
-"""`tcp` is `zmq` as between hosts."""
+"""The settings for each value of `--transport`. With shared memory, gloo would carry only headers."""
 TRANSPORTS = tuple(_TRANSPORTS)
 RADIOS: tuple[str, ...] = get_args(Radio.model_fields["kind"].annotation)
 _GPUS = {"cpu": "none", "gpu": "all"}
@@ -132,12 +134,12 @@ class Choice:
     @property
     def overrides(self) -> tuple[str, ...]:
         """The settings for which the options stand, as `KEY=VALUE`."""
+        transport = _TRANSPORTS.get(self.transport, {})
         values = {
             "devices": self.devices,
             "method": self.method,
             "resources.gpus": _GPUS.get(self.processor),
-            "transport.kind": "zmq" if self.transport == "tcp" else self.transport,
-            "transport.shared_memory": {"zmq": "true", "tcp": "false"}.get(self.transport),
+            **{f"transport.{key}": str(value).lower() for key, value in transport.items()},
             "radio.kind": self.radio,
         }
         return tuple(f"{key}={value}" for key, value in values.items() if value)

@@ -15,7 +15,7 @@ from hearsay.cli.usage import WithRemedies
 bench = typer.Typer(help="Benchmark rounds on this host, and compare benchmarks.", no_args_is_help=True)
 
 _CASES = "Cases: lists separated by commas"
-_QUICK_CASES = {"devices": "4", "params": "1.6M"}
+_QUICK_CASES = {"devices": "4", "params": "1.6M", "radio": "ideal"}
 _QUICK_COUNTS = {"rounds": "15", "repeats": "2"}
 _MANY_RUNS = 100
 
@@ -54,8 +54,8 @@ def latency(
         str,
         typer.Option(
             metavar="KINDS",
-            help="Values of transport.kind, or `tcp` for zmq without shared memory (default: all but nccl; "
-            "zmq with --compose or --listen; tcp with --link).",
+            help="`zmq` (shared memory on one host), `tcp` (zmq over TCP), `gloo` (over TCP), `memory` or "
+            "`nccl` (default: all but nccl; zmq with --compose or --listen; tcp with --link).",
             rich_help_panel=_CASES,
             show_default=False,
         ),
@@ -86,7 +86,7 @@ def latency(
         typer.Option(
             "--quick",
             help="Use defaults that take less than a minute: --rounds 15 --repeats 2, and for built-in cases "
-            "--devices 4 --params 1.6M --transport zmq.",
+            "--devices 4 --params 1.6M --transport zmq,tcp,gloo --radio ideal.",
         ),
     ] = False,
     details: Annotated[
@@ -196,7 +196,8 @@ def latency(
         if given_link:
             transport = "tcp"
         if is_built_in:
-            transport = transport or ("zmq" if listen or compose or quick else "zmq,memory,gloo,tcp")
+            on_this_host = "zmq,tcp,gloo" if quick else "zmq,tcp,gloo,memory"
+            transport = transport or ("zmq" if listen or compose else on_this_host)
             defaults = _QUICK_CASES if quick else {}
             defaults = defaults | ({"radio": "ideal"} if given_link else {})
         if quick:

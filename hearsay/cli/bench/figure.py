@@ -193,7 +193,7 @@ def _style(number: int) -> tuple[str, Dash, str]:
 
 def _label(case: CaseRecord) -> str:
     lock = ", one process" if case.bound_by_interpreter_lock else ""
-    return ", ".join(filter(None, (case.case.method, case.case.way, case.case.radio))) + lock
+    return ", ".join(filter(None, (case.case.method, case.labelled.way, case.case.radio))) + lock
 
 
 def _scale_devices(axes: Axes, cases: Sequence[CaseRecord]) -> None:

@@ -147,7 +147,7 @@ def _table(title: str) -> Table:
 def _name(case: CaseRecord) -> Sequence[str]:
     mark = LOCK_MARK if case.bound_by_interpreter_lock else ""
     params = escape(f"{case.case.params} {case.case.method}".strip())
-    return (str(case.case.devices), params, f"{case.case.way}{mark}", case.case.radio)
+    return (str(case.case.devices), params, f"{case.labelled.way}{mark}", case.case.radio)
 
 
 def _ways(case: CaseRecord) -> str:

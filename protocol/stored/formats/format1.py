@@ -119,7 +119,17 @@ def bench(record: Object) -> Object:
         sizes = [
             size | {"limits": [_renamed(one, names) for one in size["limits"]]} for size in record["sizes"]
         ]
-        return record | {"version": max(record["version"], 2), "sizes": sizes}
+        cases = [_with_sharing(case) if record["version"] == 2 else case for case in record["cases"]]
+        return record | {"version": max(record["version"], 2), "sizes": sizes, "cases": cases}
+
+
+def _with_sharing(case: Object) -> Object:
+    """Mark a case of release 0.2 whose frames were large enough for shared memory, and stayed on one host."""
+    is_uncounted = all(
+        "large_payload_bytes" not in one and not one.get("round_trip_wall_s") for one in case["measurements"]
+    )
+    is_local_zmq = (case["case"]["transport"], case["case"].get("launcher", "local")) == ("zmq", "local")
+    return case | {"has_uncounted_sharing": is_uncounted and is_local_zmq and case["frame_bytes"] >= 2**16}
 
 
 def _renamed(fields: Object, names: dict[str, str]) -> Object:

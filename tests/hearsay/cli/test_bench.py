@@ -244,7 +244,7 @@ def test_all_transports_and_radios():
                 "zmq" if transport == "tcp" else transport,
                 radio,
             )
-            assert settings.transport.shared_memory == (transport != "tcp")
+            assert settings.transport.shared_memory == (transport not in ("tcp", "gloo"))
     kinds = [transport for transport in TRANSPORTS if transport != "tcp"]
     for model, key, names in ((Transport, "kind", kinds), (Radio, "kind", RADIOS)):
         with pytest.raises(ValidationError) as refused:
@@ -503,4 +503,6 @@ def test_record_keys_are_documented():
     named = {name.lstrip("….") for name in re.findall(r"`(.+?)`", table)}
     models = (BenchRecord, Environment, SizeRecord, Limits, CaseRecord, Measurement, Times, Quantiles, Case)
     models += (Prediction, Link)
-    assert {name for model in models for name in model.model_fields} <= named
+    assert {
+        name for model in models for name, field in model.model_fields.items() if not field.exclude
+    } <= named

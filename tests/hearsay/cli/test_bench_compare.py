@@ -12,8 +12,9 @@ from scipy import stats
 from hearsay.cli.bench.comparison.compare import QUANTITIES, compare_records
 from hearsay.cli.bench.comparison.table import comparison_table
 from hearsay.cli.bench.comparison.welch import ratios_of, real
-from hearsay.cli.bench.record import SizeRecord, write
+from hearsay.cli.bench.record import SizeRecord, read, write
 from protocol.errors import BadInput
+from tests.support import ROOT
 from tests.support.bench_records import (
     CASES,
     drawn_record,
@@ -152,6 +153,36 @@ def test_different_cases_and_machines():
     assert not compared.same_machine
     assert compared.repeats == (3, 3)
     assert comparison_table(compared).caption.count("DIFFERENT MACHINES: A a processor") == 1
+
+
+def measured_over(transport, ways):
+    case = CASES[0].model_copy(update={"transport": transport})
+    repeats = [make_measurement(r, 0.02 + r / 1000, large_payload_bytes=ways) for r in range(3)]
+    return make_record([make_case(case, repeats)], file="mine.toml")
+
+
+@pytest.mark.parametrize(
+    ("transport", "before", "after"),
+    [("gloo", "shared memory (gloo)", "gloo"), ("zmq", "shared memory", "zmq")],
+)
+def test_different_paths_are_named(transport, before, after):
+    shared = measured_over(transport, {"shared_memory": 9, "tcp_clear": 1})
+    compared = compare_records(shared, measured_over(transport, {"tcp_clear": 10}), names=NAMES)
+    assert compared.warnings == (f"DIFFERENT path: {before} in A, {after} in B",)
+    assert set(comparison_table(compared).columns[2].cells) == {f"{before} / {after}"}
+    same = compare_records(shared, shared, names=NAMES)
+    assert (same.warnings, same.differences[0].path) == ((), before)
+
+
+@pytest.mark.parametrize(
+    ("release", "frame_bytes", "path"),
+    [(1, 2**16, "zmq"), (2, 2**16 - 1, "zmq"), (2, 2**16, "shared memory")],
+)
+def test_path_of_releases_that_did_not_count_it(tmp_path, release, frame_bytes, path):
+    stored = json.loads((ROOT / f"tests/releases/stored/format{release}/bench/bench.json").read_text())
+    stored["cases"][0]["frame_bytes"] = frame_bytes
+    (tmp_path / "bench.json").write_text(json.dumps(stored))
+    assert read(tmp_path).cases[0].labelled.transport == path
 
 
 NOTHING = {

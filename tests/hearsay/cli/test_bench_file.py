@@ -49,6 +49,7 @@ def test_options_change_the_file(file):
     for case, wanted in request.experiments.items():
         assert (wanted.devices, wanted.aggregation.kind) == (case.devices, "tree")
         assert (wanted.transport.kind, wanted.radio.kind) == ("gloo", "ideal")
+        assert not wanted.transport.shared_memory
         assert load(file, request.sources[case].overrides) == wanted  # as containers read it
 
 

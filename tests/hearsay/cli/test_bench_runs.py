@@ -75,8 +75,14 @@ def test_defaults_of_options(monkeypatch, tmp_path):
         assert result.stderr.endswith("hearsay: enough\n")
     assert [(len(one.cases), one.rounds, one.repeats) for one in requests] == [
         (48, 50, 3),
-        (2, 15, 2),
-        (6, 50, 2),
+        (3, 15, 2),
+        (9, 50, 2),
+    ]
+    transports = [one.transport for one in requests[1].experiments.values()]
+    assert [(one.kind, one.shared_memory) for one in transports] == [
+        ("zmq", True),
+        ("zmq", False),
+        ("gloo", False),
     ]
 
 

@@ -16,6 +16,8 @@ class Difference(Strict):
     """One quantity of one case, in both records."""
 
     case: Case
+    path: str
+    """The measured path of the parameters; those of both records if they differ."""
     quantity: str
     a: float
     b: float
@@ -90,6 +92,7 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
     differences = [
         Difference(
             case=case,
+            path=" / ".join(dict.fromkeys(one[case].labelled.way for one in (cases_a, cases_b))),
             quantity=quantity,
             a=middle(cases_a[case], QUANTITIES[quantity]),
             b=middle(cases_b[case], QUANTITIES[quantity]),
@@ -100,7 +103,7 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
         )
         for (case, quantity), ratio, verdict in zip(pairs, ratios, verdicts, strict=True)
     ]
-    left_out = [str(case) for case in {**cases_a, **cases_b} if case not in enough]
+    left_out = [str(one.labelled) for case, one in (cases_a | cases_b).items() if case not in enough]
     where_a, where_b = a.environment, b.environment
     return Comparison(
         a=name_a,
@@ -204,6 +207,7 @@ def mismatches(a: BenchRecord, b: BenchRecord, cases: Sequence[Case], names: tup
     for case in cases:
         in_a = cases_a[case]
         in_b = cases_b[case]
+        said += _differs("path", in_a.labelled.transport, in_b.labelled.transport)
         said += _differs("num_parameters", in_a.num_parameters, in_b.num_parameters)
         said += _differs("uses_gpus", in_a.measurements[0].uses_gpus, in_b.measurements[0].uses_gpus)
         said += _lacks_corrections(names[0], in_a, in_b, has_script=bool(b.command))
@@ -228,5 +232,5 @@ def _lacks_corrections(name: str, case: CaseRecord, other: CaseRecord, *, has_sc
     if other.has_correction or has_script:
         yield (
             f"{name}: release 0.5 and earlier left corrections and outer steps out of a round, so its rounds "
-            f"seem shorter ({case.case})"
+            f"seem shorter ({case.labelled})"
         )

@@ -22,7 +22,7 @@ def comparison_table(comparison: Comparison) -> Table:
             table.add_row(
                 str(case.devices),
                 escape(f"{case.params} {case.method}".strip()),
-                case.way,
+                found.path,
                 case.radio,
                 found.quantity,
                 _amount(found, found.a),
