@@ -1,6 +1,7 @@
 """The launchers place devices on GPUs, whatever their data, task or training loop is."""
 
 import json
+import os
 import re
 import sys
 
@@ -8,7 +9,7 @@ import pytest
 import torch
 
 from tests.support.gpu_host import needs_gpus
-from tests.support.runs import RUN_WALL_S, end_session
+from tests.support.runs import RUN_WALL_S, end_session, events
 
 pytestmark = [pytest.mark.gpu, pytest.mark.processes, needs_gpus(1)]
 
@@ -84,6 +85,25 @@ def test_devices_are_measured_and_placed(run, name):
     assert ": devices 0, 1, which leaves " in stderr
     assert "counts only CUDA" not in stderr
     assert json.loads(stdout)["rounds"] == 2
+
+
+def test_gpu_that_only_torch_sees(commands, tmp_path, monkeypatch):
+    """As on a MIG slice, nvidia-smi cannot read its memory."""
+    answer = (
+        "0, GPU-0, 580.0, [Insufficient Permissions], [Insufficient Permissions], Default, Enabled, A card"
+    )
+    (tmp_path / "nvidia-smi").write_text(f"#!/bin/sh\necho '{answer}'\n")
+    (tmp_path / "nvidia-smi").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    (tmp_path / "experiment.toml").write_text('devices = 2\nrounds = 1\nmodel.kind = "mlp"')
+    process = commands.start("run", "experiment.toml", "--no-figure", "--out", "run", cwd=tmp_path)
+    try:
+        _, stderr = process.communicate(RUN_WALL_S)
+    finally:
+        end_session(process)
+    assert process.returncode == 0, stderr
+    [started] = events(tmp_path / "run", "started")
+    assert [name.startswith("cuda:") for name in started["processors"]] == [True, True]
 
 
 SCRIPT = """\
