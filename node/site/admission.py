@@ -97,7 +97,7 @@ class Admission:
         if self.has_default_terms:
             check_default_settings(self.policy, self.here)
             if self.policy is None or self.policy.files is None:
-                check_working_folder(self.here, files)
+                check_working_folder(self.here, files, self.welcome.device)
 
     def check_protections(self, num_samples: int = 0) -> None:
         """Raise PolicyRefusal if an earlier run had more protection; 0 samples: they are not known yet."""

@@ -1,6 +1,6 @@
 """Consecutive runs of the same sites."""
 
-from contextlib import nullcontext
+from contextlib import chdir, nullcontext
 
 from node.workloads.data import datasets
 from protocol.experiment.files.toml_file import load
@@ -37,7 +37,7 @@ def run_sites(file, name, *settings, faults=()):
         def site_folder(self, device):
             return file.parent / f"model-{device}"
 
-    with Lasting.run(FromFile("sites", faults)) as fleet:
+    with chdir(file.parent), Lasting.run(FromFile("sites", faults)) as fleet:
         no_process_crashes(fleet)
         assert fleet.struck or all(
             process.exit_code == (target == COORDINATOR and not fleet.summary.valid)

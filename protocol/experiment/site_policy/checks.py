@@ -138,15 +138,13 @@ def has_seeded_noise(experiment: Experiment) -> bool:
     return has_own_data and privacy.is_on and not privacy.secret and not experiment.is_evaluation
 
 
-def check_working_folder(experiment: Experiment, files: Mapping[str, Path]) -> None:
+def check_working_folder(experiment: Experiment, files: Mapping[str, Path], device: int) -> None:
     """Raise PolicyRefusal unless each file is in the site's working folder, or linked into it."""
     named = files_read(experiment)
     for key, file in files.items():
         if not is_in_folder(file, Path(experiment.folder)):
-            remedy = (
-                f"it is {file}; link it into {experiment.folder} as {moved_name(named[key])}, or list it in "
-                "the files of a site policy"
-            )
+            link = Path(experiment.folder, of_device(moved_name(named[key]), device))
+            remedy = f"it is {file}; link to it from {link}, or list it in the files of a site policy"
             raise default_refusal(f"{key} names a file outside the site's working folder", remedy)
 
 

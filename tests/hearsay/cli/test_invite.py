@@ -160,7 +160,10 @@ def test_unit_keeps_paths_as_text(tmp_path, monkeypatch):
     unit = tmp_path / "site.service"
     assert hearsay("render systemd i --port 7000 --out", unit).exit_code == 0
     assert f'WorkingDirectory={tmp_path}/a "b" %%h $HOME\\/\n' in unit.read_text()
-    assert f'"join" "{tmp_path}/a \\"b\\" %%h $$HOME\\\\/i" "--port=7000"\n' in unit.read_text()
+    assert (
+        f'"join" "{tmp_path}/a \\"b\\" %%h $$HOME\\\\/i" "--port=7000" "--folder=site-0"\n'
+        in unit.read_text()
+    )
     assert hearsay("render systemd i --folder", "x\nUser=0").exit_code == 2
     if not (analyze := shutil.which("systemd-analyze")):
         pytest.skip("systemd is not installed")
