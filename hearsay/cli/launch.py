@@ -55,7 +55,6 @@ def launch(
     from coordinator.control.interrupt import Interrupt
     from coordinator.launch.scripts.launcher import ScriptLauncher
     from coordinator.launch.scripts.user_script import UserScript
-    from coordinator.results.folder.run_folder import new_run_id
     from coordinator.run import run_and_compare
     from hearsay.terminal.console import open_console
     from hearsay.terminal.live_view import LiveView
@@ -71,8 +70,6 @@ def launch(
             raise BadInput(NEEDS_OUT)
         experiment = load_for_script(as_begun(file, out if resumes else None), overrides or ())
         baselines = parse_baselines(compare, file, overrides or (), command)
-        if baselines:  # they come first, and the advice after a stop names this folder
-            out = out or Path("runs") / new_run_id(experiment)
         launcher = ScriptLauncher(
             UserScript.of(command), insecure, terminal=lambda: sys.stderr if as_json else sys.stdout
         )
@@ -90,7 +87,7 @@ def launch(
                 resumes=resumes,
                 draws=figure,
             )
-    print_outcome(console, interrupt, summary, out, as_json=as_json, launcher=launcher)
+    print_outcome(console, interrupt, summary, out or launcher.reserved, as_json=as_json, launcher=launcher)
     with report_errors(result_on_stdout=as_json):
         launcher.require_success()
 

@@ -53,6 +53,8 @@ class ScriptLauncher:
     share: HostShare = WHOLE_HOST
     is_of_sweep: bool = False
     """Whether the run is one of several, each of which needs a working folder of its own."""
+    reserved: Path | None = None
+    """The folder of a run that follows its baselines."""
     _failures: list[str] = field(default_factory=list)
     """How scripts have failed after their runs."""
     _gpus: ScriptGpus = field(default_factory=ScriptGpus)
@@ -64,6 +66,11 @@ class ScriptLauncher:
     def keys(self) -> tuple[Keys | None, JoinKey | None]:
         """Return new keys."""
         return (None, None) if self.insecure else new_keys()
+
+    def reserve(self, run_dir: Path) -> None:
+        """Note the folder of a run that has not begun, so that a stop in a baseline can name its resume."""
+        self.script.write_record(run_dir)
+        self.reserved = run_dir
 
     def prepare(self, experiment: Experiment, interrupt: Interrupt) -> Prepared:
         """Simulate packet-error tables, and choose the GPU that each copy sees."""

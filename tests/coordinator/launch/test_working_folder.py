@@ -1,10 +1,14 @@
 """The working folder of a baseline or of a sweep's point."""
 
+import json
 import os
+import socket
+from contextlib import ExitStack
 
 import pytest
 
 from coordinator.launch.scripts import working_folder
+from coordinator.launch.scripts.container import ScriptHost
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.launch.scripts.working_folder import in_own_folder
 
@@ -65,3 +69,16 @@ def test_large_data_are_linked_and_the_newest_files_copied(script, tmp_path, mon
         links = [(own.folder / name).is_symlink() for name in ("images", "train.py", "saved/model.pt")]
         assert links == [True, True, False]
     assert not (tmp_path / "work").exists()
+
+
+def test_baseline_in_a_container_has_its_own_folder_too(script, tmp_path, monkeypatch):
+    monkeypatch.chdir(script.folder)
+    log = tmp_path / "run/compare/ideal/logs/device-1.log"
+    log.parent.mkdir(parents=True)
+    request = {"environment": {"HEARSAY_COMPARE": "ideal"}, "log": str(log)}
+    coordinator, connection = socket.socketpair()
+    with coordinator, connection, ExitStack() as cleanup:
+        coordinator.sendall(json.dumps(request).encode() + b"\n")
+        assert ScriptHost(["sh", "-c", "printf ! >>saved/model.pt"])._run(connection, cleanup) == 0
+    assert contents(log.parent.parent / "work/device-1") == {"model.pt": "project/saved/model.pt!"}
+    assert (script.folder / "saved/model.pt").read_text() == "project/saved/model.pt"

@@ -326,10 +326,10 @@ def read_the_reports(reader, output):
 @before("docs/scripts.md", "resume runs/NAME")
 def stop_a_run(reader, line):
     """Let the copies wait after some rounds, so that SIGTERM cannot come too late."""
-    step = "    peer.step(loss)"
-    wait = "    if peer.round == 5: open(f'waits-{peer.device}', 'w').close(); __import__('signal').pause()\n"
+    step = "peer.step(loss)"
+    wait = "if peer.round == 15: open(f'waits-{peer.device}', 'w').close(); __import__('signal').pause()\n"
     shutil.copy("train.py", "waiting.py")
-    edit("waiting.py", step, wait + step)
+    edit("waiting.py", step, wait + 8 * " " + step)
     reader.run("hearsay launch experiment.toml --out runs/NAME -- python waiting.py &")
     _, process = reader.terminals.pop()
     wait_until(lambda: len(list(Path().glob("waits-*"))) == 4, process)
