@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager
+from urllib.parse import urlsplit
 from urllib.request import urlopen
 
 import numpy as np
@@ -25,7 +26,7 @@ from tests.support.docker import (
     why_no_engine,
     write_wheels_override,
 )
-from tests.support.pages import get_json
+from tests.support.pages import below, get_json
 from tests.support.runs import SMALL, events, parameters, wait_until
 
 COMPOSE = ROOT / "docker" / "compose.yaml"
@@ -185,13 +186,13 @@ def test_two_clusters_have_a_page_each(images, overriding, tmp_path):
             assert cluster("up", "-d", settings=endless, NODES="2").returncode == 0
         for cluster in (one, two):
             url, name = cluster.page_url(), cluster.folder().name
-            assert [run["id"] for run in get_json(f"{url}api/runs")["runs"]] == [name]
-            run = f"{url}api/run?run={name}"
+            assert [run["id"] for run in get_json(below(url, "api/runs"))["runs"]] == [name]
+            run = below(url, f"api/run?run={name}")
             wait_until(lambda run=run: get_json(run)["rounds"], wall_s=COMMAND_WALL_S)
-        ports = [int(cluster.page_url().rstrip("/").rpartition(":")[2]) for cluster in (one, two)]
+        ports = [urlsplit(cluster.page_url()).port for cluster in (one, two)]
         listening = [c.laddr for c in psutil.net_connections() if c.status == psutil.CONN_LISTEN]
         assert {address.ip for address in listening if address.port in ports} == {"127.0.0.1"}
-        with urlopen(f"{url}static/plotly.min.js", timeout=COMMAND_WALL_S) as library:  # noqa: S310
+        with urlopen(below(url, "static/plotly.min.js"), timeout=COMMAND_WALL_S) as library:  # noqa: S310
             assert b"plotly.js" in gzip.decompress(library.read())[:100]
         assert one("kill", "coordinator").returncode == 0
         assert one.page_exit_code() == 0
