@@ -1,31 +1,32 @@
 """Loads the samples of a device in the encoding on which all devices of the run agree."""
 
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from node.connecting import Session
 from node.control.supervisor import Startup, Supervisor
 from node.learning.global_state.device_globals import separate_variables
 from node.learning.source import Share
 from node.learning.task import Task
+from node.site.few_rows import require_enough_rows, require_known_classes
 from node.site.privacy_limits import check_epsilon
 from node.site.statistics import (
-    check_dictionary,
+    check_data,
     check_schema,
     describe_statistics,
     has_own_dictionary_table,
     header_of,
+    keyed_fingerprint,
     released_summary,
-    require_enough_rows,
     sends_summary,
-    with_min_count,
 )
 from node.validation.checks import check_validation
 from node.workloads.data.changes import watch_of
 from node.workloads.data.datasets import DeviceData, open_data, require_fit
 from node.workloads.data.flipped import as_attacked
 from node.workloads.data.leakage import warn_of_leakage
-from protocol.data.schema import DataSummary, Schema, agree
+from protocol.data.private import agreed_schema
+from protocol.data.schema import DataSummary, Schema
 from protocol.data.stored import as_decoded, with_dictionary
 from protocol.errors import BadInput
 from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean
@@ -54,17 +55,20 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     encodes_pixels = before is None or before.encoding.pixels is not None
     decoded = with_dictionary(as_decoded(experiment, before), welcome.start_schema)
     data = open_data(decoded, task.label_kind, device, encodes_pixels=encodes_pixels)
+    site_folder = session.place.folder if session.place.is_site else None
+    if site_folder and experiment.hides_statistics and data.summary.is_local:
+        keyed = keyed_fingerprint(data.summary.fingerprint, site_folder)
+        data = replace(data, summary=data.summary.model_copy(update={"fingerprint": keyed}))
     summary = data.summary
     if session.place.policy:
-        check_dictionary(session.place.policy, data)
+        check_data(session.place.policy, data)
     if has_own_test(summary) and evaluates_mean(experiment):  # only a device knows this of a user's function
         raise BadInput(OWN_TEST_SETS)
     if session.place.policy and summary.is_local:  # a site that refuses sends no statistics
         check_epsilon(session.place.policy, welcome, session.place.folder, summary.num_train)
     schema = agree_on_data(session.supervisor, welcome, _summary_to_send(session, data))
     own_status().update(state="starting", detail="")
-    if session.place.policy:
-        check_schema(session.place.policy, data, schema)
+    _check_schema(session, data, schema)
     check_validation(experiment, task, schema)
     _warn_of_unknown_class_sizes(experiment, schema)
     share = as_attacked(data.share(schema), experiment, schema.labels, device)
@@ -83,10 +87,16 @@ def has_own_test(summary: DataSummary) -> bool:
     return summary.is_local and not summary.common_test
 
 
+def _check_schema(session: Session[Supervisor], data: DeviceData, schema: Schema) -> None:
+    if session.place.policy:
+        check_schema(session.place.policy, data, schema)
+    require_known_classes(data, schema, session.gate.min_count)
+
+
 def _warn_of_unknown_class_sizes(experiment: Experiment, schema: Schema) -> None:
     if experiment.task.balances_decisions and not schema.class_shares:
         warn(
-            "task.decision_rule = balanced has no effect, since a site policy or an earlier schema withholds "
+            "task.decision_rule = balanced has no effect, since the schema lacks "
             "the sizes of the classes; list task.class_weights instead"
             + ', or give the label "shares" in the dictionary'
             * bool(schema.dictionary)
@@ -104,11 +114,11 @@ def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSumm
     own_status().update(state="waiting", detail="for the data of the other sites")
     if experiment.data.kind == "table":
         fixed = session.coordinator.offer_header(header_of(data), experiment.runtime.join_wall_s)
-    if fixed and session.place.policy:
-        check_schema(session.place.policy, data, fixed)
-    summary = with_min_count(released_summary(data, fixed), experiment, min_count)
+    if fixed:
+        _check_schema(session, data, fixed)
+    summary = released_summary(data, fixed, min_count)
     is_remote = session.place.is_site or session.place.parts is not None
-    if has_own_dictionary_table(data):
+    if has_own_dictionary_table(data) or experiment.hides_statistics:
         if is_remote:
             for line in data.summary.warnings:
                 say(f"warning: {line}")
@@ -136,4 +146,4 @@ def agree_on_data(control: Startup, welcome: Welcome, summary: DataSummary) -> S
     if welcome.start_schema:
         require_fit(summary, welcome.start_schema, experiment)
         return welcome.start_schema.model_copy(update={"num_train": summary.num_train, "class_weights": ()})
-    return agree([summary], as_decoded(experiment, before).data, is_private=experiment.privacy.is_on)
+    return agreed_schema([summary], as_decoded(experiment, before))

@@ -42,7 +42,7 @@ def dry_run(arguments: list[str] | None = None) -> int:
         welcome = _read_run(invitation, args.invitation)
     else:
         welcome = _ask_for_run(invitation, args.coordinator, args.wait_wall_s)
-    from hearsay.dry_run.policy_draft import draft_policy, why_refused  # these load torch
+    from hearsay.dry_run.policy_draft import draft_policy  # these load torch
     from hearsay.dry_run.preview import Preview
     from hearsay.dry_run.text import describe
 
@@ -70,8 +70,6 @@ def dry_run(arguments: list[str] | None = None) -> int:
         except OSError as error:
             raise BadInput(f"--write-policy {file}: cannot be written ({error.strerror})") from error
         say(f"wrote {file}; review it, and join with --site-policy {file}")
-        if reason := why_refused(preview):
-            say(f"warning: {file}: {reason}")
     return 0
 
 

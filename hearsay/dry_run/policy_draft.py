@@ -7,12 +7,11 @@ from pathlib import Path
 import tomli_w
 
 from hearsay.dry_run.preview import Preview
-from node.site.statistics import has_own_dictionary_table, has_own_table, with_min_count
-from protocol.data.spelling import list_name, listed, shown
-from protocol.errors import PolicyRefusal
+from node.site.statistics import has_own_dictionary_table, has_own_table
+from protocol.data.spelling import list_name
 from protocol.experiment.site_policy.checks import file_hash, has_seeded_noise, restricted_features
+from protocol.experiment.site_policy.policy import MIN_COUNT
 
-MIN_COUNT = 5
 LEAST_EPSILON = 0.01
 """A required range of `privacy.epsilon` must exclude 0, which turns privacy off."""
 
@@ -25,13 +24,12 @@ def draft_policy(preview: Preview, folder: Path) -> str:
 
     experiment = preview.experiment
     code = {relative(file): file_hash(file) for file in preview.code}
-    note = f"\n# Note: {reason}." if (reason := why_refused(preview)) else ""
     has_dictionary = preview.data is not None and has_own_dictionary_table(preview.data)
     rules = [
         ("files", list(map(relative, preview.files.values())), "The files and folders that may be read."),
         ("columns", _columns(preview), "The columns that may be used. Remove any that identify a person."),
         ("needs_dictionary", has_dictionary or None, "Without a data dictionary, statistics would leave."),
-        ("min_count", _min_count(preview), f"The fewest rows behind a category, class, mean or score.{note}"),
+        ("min_count", _min_count(preview), "The fewest rows behind a category, class, mean or score."),
         ("messages", "local", 'With "coordinator", the texts of errors and warnings leave the site.'),
         ("adopt", "auto", 'With "manual", each new model waits for hearsay approve.'),
         ("max_epsilon", _max_epsilon(preview), "Of one run. max_total_epsilon limits the sum over all runs."),
@@ -61,25 +59,6 @@ def _min_count(preview: Preview) -> int | None:
     """Return the usual limit; None if it cannot be enforced."""
     has_common_data = preview.data is not None and not preview.data.summary.is_local
     return None if preview.experiment.has_script or has_common_data else MIN_COUNT
-
-
-def why_refused(preview: Preview) -> str:
-    """Return why the drafted `min_count` may refuse this very experiment; empty if it does not."""
-    if preview.data is None or _min_count(preview) is None:
-        return ""
-    summary = preview.data.summary
-    rare = listed(str(label) for label, size in summary.labels.values if size < MIN_COUNT)
-    try:
-        with_min_count(summary, preview.experiment, MIN_COUNT)
-    except PolicyRefusal as error:
-        classes = f" (the rare classes: {rare})" if rare else ""
-        return f"with min_count = {MIN_COUNT} this experiment is {shown(str(error), 500)}{classes}"
-    if not rare or preview.summary is None or preview.welcome.start_schema or preview.experiment.data.classes:
-        return ""
-    return (
-        f"fewer than {MIN_COUNT} rows have the label {rare}, so this site refuses the run unless another "
-        "site or data.classes names it; correct or remove these rows"
-    )
 
 
 def _max_epsilon(preview: Preview) -> float | None:

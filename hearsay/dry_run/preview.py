@@ -4,14 +4,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from node.site.admission import Admission
+from node.site.few_rows import min_count_of, require_enough_rows, require_known_classes
 from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.statistics import (
-    check_dictionary,
+    check_data,
     check_schema,
     released_summary,
-    require_enough_rows,
     sends_summary,
-    with_min_count,
 )
 from node.workloads.data.datasets import DeviceData, open_data
 from node.workloads.tasks import create_task
@@ -105,18 +104,24 @@ class Preview:
         admission.check_protections(num_samples)
         return preview
 
+    @property
+    def min_count(self) -> int:
+        """The fewest rows behind a statistic that leaves the site."""
+        return min_count_of(self.policy, self.experiment, has_default_terms=self.has_default_terms)
+
     def _read_data(self) -> None:
         welcome = self.welcome
         experiment = with_dictionary(as_decoded(self.experiment, welcome.data_before), welcome.start_schema)
-        min_count = self.policy.min_count if self.policy else 1
         self.data = open_data(experiment, create_task(experiment.task).label_kind, welcome.device)
         if self.policy:
-            check_dictionary(self.policy, self.data)
+            check_data(self.policy, self.data)
         if self.policy and welcome.start_schema:
             check_schema(self.policy, self.data, welcome.start_schema)
+        if welcome.start_schema:
+            require_known_classes(self.data, welcome.start_schema, self.min_count)
         if not self.has_coordinator:
-            require_enough_rows(self.data.summary, min_count)
+            require_enough_rows(self.data.summary, self.min_count)
             return
-        summary = with_min_count(released_summary(self.data, welcome.start_schema), experiment, min_count)
+        summary = released_summary(self.data, welcome.start_schema, self.min_count)
         if sends_summary(experiment, welcome.device, summary):
             self.summary = summary

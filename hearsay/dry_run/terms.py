@@ -13,6 +13,8 @@ def describe_terms(preview: Preview) -> Iterator[str]:
         return
     if preview.policy is None or preview.policy.files is None:
         yield f"data and code come only from {preview.experiment.folder}, including its links"
+    if preview.min_count > 1 and not preview.experiment.has_script:
+        yield f"no category, class, mean or score of fewer than {preview.min_count} rows leaves"
     yield "generated samples, and the tensors of model.local with their optimiser's state, stay here"
     if preview.policy is None:
         yield "attacks, injected faults, and private training with privacy.secret = false are refused"

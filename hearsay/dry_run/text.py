@@ -1,10 +1,8 @@
 """The output of a dry run."""
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from math import inf, sqrt
 
-from hearsay.dry_run.policy_draft import MIN_COUNT
 from hearsay.dry_run.preview import Preview
 from hearsay.dry_run.terms import describe_terms
 from node.site.admission import cautions
@@ -12,9 +10,7 @@ from node.site.gate import MIN_TEST_ROWS
 from node.site.statistics import has_own_dictionary_table
 from protocol.data.columns import ColumnCounts
 from protocol.data.epsilon_caveats import epsilon_caveats
-from protocol.data.schema import agree
 from protocol.data.spelling import list_name, listed, shown
-from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.site_policy.checks import file_hash, restricted_features
@@ -65,15 +61,20 @@ def _statistics(preview: Preview) -> Iterator[str]:
     yield "host name, process ID, address, a GPU's name and UUID, and the size and hashes of the model"
     if preview.data:
         counts = preview.data.summary
-        yield f"{counts.num_train:,} training rows, {counts.num_test:,} test rows, and a hash of the data"
+        hashed = "a hash of the data" + " with a key that stays here" * preview.experiment.hides_statistics
+        yield f"{counts.num_train:,} training rows, {counts.num_test:,} test rows, and {hashed}"
     if preview.summary and _has_dictionary(preview):
         yield "the names of the declared columns, and none of their values or statistics (data dictionary)"
+    elif preview.summary and preview.experiment.hides_statistics:
+        yield "the shapes of samples and labels, and none of their statistics (privacy)"
+        if classes := [str(label) for label, _ in preview.summary.labels.values]:
+            yield f"classes, without their counts: {listed(classes, len(classes))}"
     elif summary := preview.summary:
+        about = "about " * bool(summary.labels.min_count)
         if summary.labels.values:
-            is_exact = sum(size for _, size in summary.labels.values) == summary.labels.num_samples
-            yield f"classes: {_counted(summary.labels.values, '' if is_exact else 'at least ')}"
+            yield f"classes: {_counted(summary.labels.values, about)}"
         if summary.train_classes:
-            yield f"classes of the training rows: {_counted(summary.train_classes)}"
+            yield f"classes of the training rows: {_counted(summary.train_classes, about)}"
         if summary.labels.offsets:
             yield f"approximate mean of the labels: {listed(map(str, summary.labels.offsets))}"
         for moments in summary.label_moments:
@@ -112,12 +113,12 @@ def _reports(preview: Preview) -> Iterator[str]:
     if not preview.has_coordinator:
         return
     experiment = preview.experiment
-    min_count = preview.policy.min_count if preview.policy else 1
+    min_count = preview.min_count
     num_test = preview.data.summary.num_test if preview.data else max(min_count, MIN_TEST_ROWS)
     is_secure = experiment.aggregation.is_secure
     yield (
         "times and traffic"
-        if experiment.privacy.secret or is_secure
+        if (experiment.privacy.is_on and experiment.privacy.secret) or is_secure
         else "training losses, times and traffic"
     )
     if experiment.has_script:
@@ -173,7 +174,8 @@ def _exchange(preview: Preview) -> Iterator[str]:
     experiment = preview.experiment
     yield "this site's address and number of samples"
     yield "an identifier of its host, which shows whether sites share one"
-    if preview.summary and preview.summary.is_local and not _has_dictionary(preview):
+    is_hidden = _has_dictionary(preview) or experiment.hides_statistics
+    if preview.summary and preview.summary.is_local and not is_hidden:
         yield "the categories and classes above, and the statistics pooled over all sites"
     if experiment.aggregation.kind == "none":
         return
@@ -201,14 +203,14 @@ def _comparisons(preview: Preview) -> Iterator[str]:
     yield "hashes of the tokenizer's vocabulary and of entries of the model's configuration, such as labels"
     if not preview.experiment.aggregation.is_secure:
         yield "a few sums of any weights that the script loads after hearsay.join"
-    if preview.policy and preview.policy.min_count > 1:
+    if preview.min_count > 1:
         yield "nothing of buffers outside the state_dict (min_count)"
     else:
         yield "a few sums of constant buffers outside the state_dict, which reveal a small buffer"
 
 
 def _validation_limit(preview: Preview) -> str:
-    min_count = preview.policy.min_count if preview.policy else 1
+    min_count = preview.min_count
     return f", unless there are fewer than {min_count} validation rows" if min_count > 1 else ""
 
 
@@ -217,22 +219,24 @@ def _warnings(preview: Preview) -> Iterator[str]:
     if max_bytes := preview.experiment.log.max_site_bytes:
         yield f"log.max_site_bytes deletes this site's earlier models and logs beyond {max_bytes:,} bytes"
     if preview.data:
-        sent = None if _has_dictionary(preview) else preview.summary
+        sent = None if _has_dictionary(preview) or preview.experiment.hides_statistics else preview.summary
         yield from (sent or preview.data.summary).warnings
-    yield from _rare_values(preview)
+    yield from _rare_classes(preview)
     yield from privacy_warnings(preview)
 
 
-def _rare_values(preview: Preview) -> Iterator[str]:
-    """Warn of values of very few rows that would leave, and of withheld classes that may stop the run."""
+def _rare_classes(preview: Preview) -> Iterator[str]:
+    """Warn of withheld classes that may stop the run."""
     summary = preview.summary
     if summary is None or preview.data is None:
         return
-    if rare := [one.name for one in summary.columns if one.without_rare(MIN_COUNT) is not one]:
-        yield f"values of fewer than {MIN_COUNT} rows would leave in: {listed(rare)}; see the rule min_count"
     sent = dict(summary.labels.values)
     withheld = [str(label) for label, _ in preview.data.summary.labels.values if label not in sent]
-    if sent and withheld and not (preview.experiment.data.classes or preview.welcome.start_schema):
+    if (
+        (sent or summary.labels.min_count)
+        and withheld
+        and not (preview.experiment.data.classes or preview.welcome.start_schema)
+    ):
         yield (
             f"min_count withholds the classes {listed(withheld)}; this site refuses the run unless another "
             "site or data.classes names them, or their rows are removed"
@@ -276,8 +280,4 @@ def privacy_warnings(preview: Preview) -> Iterator[str]:
 
 def _caveats(preview: Preview) -> tuple[str, ...]:
     assert preview.data is not None
-    summary = preview.data.summary
-    schema = preview.welcome.start_schema
-    with suppress(BadInput):  # this site's rows alone may not make a schema; a caveat then says so
-        schema = schema or agree([summary], preview.experiment.data, is_private=True)
-    return epsilon_caveats(preview.experiment, schema, [summary.num_train])
+    return epsilon_caveats(preview.experiment, preview.welcome.start_schema, [preview.data.summary.num_train])

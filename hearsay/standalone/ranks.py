@@ -1,7 +1,6 @@
 """A run without a coordinator whose devices are the ranks of torchrun, or of a compatible launcher."""
 
 import os
-import secrets
 import shlex
 import sys
 from collections.abc import Iterator, Sequence
@@ -37,7 +36,7 @@ from protocol.experiment.standalone import require_standalone
 from protocol.host.network.addresses import is_local
 from protocol.host.network.connections import new_key_pair
 from protocol.host.network.keys import MIN_SECRET_BYTES, Key, read_secret
-from protocol.host.storage.files import lock
+from protocol.host.storage.files import stored_secret
 from protocol.host.storage.user_folders import state_folder
 from protocol.stored.rank import run_of_rank
 from protocol.wire.messages.base import PROTOCOL_VERSION
@@ -228,18 +227,12 @@ def _user_secret() -> bytes:
     """Return a secret that only this user's processes can read; the first of them creates it."""
     file = state_folder() / USER_SECRET
     try:
-        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with os.fdopen(os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600), "r+b") as opened:
-            lock(opened.fileno(), wait=True)
-            if len(secret := opened.read()) < MIN_SECRET_BYTES:
-                opened.seek(0)
-                opened.write(secret := secrets.token_hex(MIN_SECRET_BYTES).encode())
+        return stored_secret(file)
     except OSError as error:
         raise BadInput(
             f"hearsay.join: {file}: cannot be written ({error.strerror}); pass secret=FILE, or set "
             f"XDG_STATE_HOME to a folder of your own"
         ) from error
-    return secret
 
 
 def _version() -> str:

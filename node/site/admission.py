@@ -148,12 +148,12 @@ def cautions(experiment: Experiment, policy: SitePolicy | None) -> list[str]:
     """Return what the owner of a site would not expect of an experiment that the site accepts."""
     lines = []
     data = experiment.data
-    has_texts = data.kind == "table" and not data.file.lower().endswith(".npz")
+    has_texts = data.kind == "table" and not data.is_array
     if has_texts and data.has_encoder and not (policy and policy.columns):
         lines.append(
             f"the model learns from the texts in {listed(data.text_columns)}, and its weights can reveal "
             "their words; the columns of a site policy can forbid that"
         )
-    if policy and experiment.has_script and (policy.files or policy.columns or policy.min_count > 1):
+    if policy and experiment.has_script and (policy.files or policy.columns or (policy.min_count or 1) > 1):
         lines.append("files, columns and min_count of a site policy do not cover what a script reads or logs")
     return lines

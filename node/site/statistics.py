@@ -1,21 +1,27 @@
 """The names and statistics that a device sends of its own data before a run."""
 
+import hmac
 from collections.abc import Sequence
+from pathlib import Path
 
+from node.site.few_rows import with_min_count
 from node.workloads.data.datasets import DeviceData
 from protocol.data.dictionary import DeclaredData
 from protocol.data.header import Header
 from protocol.data.identifiers import with_released_labels
-from protocol.data.labels import IGNORED, LabelCounts
+from protocol.data.labels import LabelCounts
+from protocol.data.private import without_statistics
 from protocol.data.schema import DataSummary, Schema
-from protocol.data.spelling import list_name, listed, match_names, value_key
+from protocol.data.spelling import list_name, listed, match_names
 from protocol.experiment.base.site_files import of_device
-from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.site_policy.policy import SitePolicy, refusal
+from protocol.host.storage.files import stored_secret
 from protocol.wire.messages.from_device import MAX_PART_BYTES
 
 MAX_NAMED_COLUMNS = 300
+HASH_KEY = ".hash-key"
+"""The file of a site folder with the key of `keyed_fingerprint`."""
 
 
 def has_own_table(data: DeviceData) -> bool:
@@ -44,20 +50,35 @@ def header_of(data: DeviceData) -> Header:
     return header
 
 
-def released_summary(data: DeviceData, fixed: Schema | None) -> DataSummary:
-    """Return the statistics that may leave a device unless it has a site policy.
+def released_summary(data: DeviceData, fixed: Schema | None, min_count: int) -> DataSummary:
+    """Return the statistics that may leave a device.
 
     Args:
         data: The data of the device.
         fixed: The schema, if the run has one already. The values of columns that it does not use stay here.
+        min_count: The fewest rows behind a category, class or mean.
 
     Raises:
-        BadInput: The labels may not leave.
+        BadInput: The labels may not leave, or the site has too few rows.
     """
-    if not has_own_table(data):
-        return data.summary
+    summary = data.summary
+    settings = data.experiment.data
     if has_own_dictionary_table(data):
-        return _sizes_only(data.summary)
+        labels = LabelCounts(num_samples=summary.labels.num_samples, shape=summary.labels.shape)
+        summary = without_statistics(summary, settings).model_copy(update={"labels": labels, "columns": ()})
+    elif has_own_table(data):
+        summary = _of_own_table(data, fixed)
+    summary = with_min_count(summary, data.experiment, min_count)
+    return without_statistics(summary, settings) if data.experiment.hides_statistics else summary
+
+
+def keyed_fingerprint(fingerprint: str, site_folder: Path) -> str:
+    """Return a hash of a site's data with which nobody else can confirm a guess of its rows."""
+    return hmac.new(stored_secret(site_folder / HASH_KEY), fingerprint.encode(), "sha256").hexdigest()[:32]
+
+
+def _of_own_table(data: DeviceData, fixed: Schema | None) -> DataSummary:
+    """Return the statistics of a table without identifiers, and without the columns that a schema omits."""
     settings = data.experiment.data
     settings = settings.model_copy(update={"file": of_device(settings.file, data.device)})
     known = fixed.labels.classes if fixed else ()
@@ -77,85 +98,23 @@ def released_summary(data: DeviceData, fixed: Schema | None) -> DataSummary:
     return summary.model_copy(update={"columns": columns, "warnings": warnings})
 
 
-def _sizes_only(summary: DataSummary) -> DataSummary:
-    """Return the numbers of rows and the hashes. A statistic that is not named here stays."""
-    return DataSummary(
-        is_local=summary.is_local,
-        fingerprint=summary.fingerprint,
-        common_test=summary.common_test,
-        num_train=summary.num_train,
-        num_test=summary.num_test,
-        form=summary.form,
-        encoder=summary.encoder,
-        label_kind=summary.label_kind,
-        labels=LabelCounts(num_samples=summary.labels.num_samples, shape=summary.labels.shape),
-    )
-
-
-def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int) -> DataSummary:
-    """Return the statistics without any category, class or mean of fewer than `min_count` rows.
-
-    Raises PolicyRefusal if the run cannot do without them.
-    """
-    if min_count == 1 or not (experiment.data.is_users or experiment.data.file):
-        return summary
-    too_few = f"fewer than {min_count} rows"
-    if not summary.is_local:
-        raise refusal("min_count", "it needs data of each device; write {device} in data.file")
-    require_enough_rows(summary, min_count)
-    if evaluates_mean(experiment) and summary.num_test < min_count:
-        raise refusal("min_count", f'training.evaluate = "mean" would score {too_few}')
-    if any(size < min_count for _, size in summary.train_classes):
-        if experiment.task.balances_classes:
-            raise refusal("min_count", f"a class has {too_few}; list task.class_weights instead of balancing")
-        summary = summary.model_copy(update={"train_classes": ()})
-    columns = tuple(column.without_rare(min_count) for column in summary.columns)
-    withheld = [new.name for old, new in zip(summary.columns, columns, strict=True) if new is not old]
-    labels = summary.labels
-    frequent = [label for label, size in labels.values if size >= min_count]
-    if len(frequent) < len(labels.values):
-        if not frequent:
-            raise refusal("min_count", f"each class has {too_few}")
-        numbers = [0, *(label for label in frequent if isinstance(label, int) and label != IGNORED)]
-        # With the true sizes of the other classes, a subtraction would give that of the rare one.
-        values = tuple((label, min_count) for label in frequent)
-        labels = labels.model_copy(update={"values": values, "least": min(numbers), "largest": max(numbers)})
-        withheld.append("the labels")
-    warnings = summary.warnings
-    if withheld:
-        warnings += (f"a site policy withholds values of {too_few} in: {listed(withheld)}",)
-    return summary.model_copy(update={"columns": columns, "labels": labels, "warnings": warnings})
-
-
-def require_enough_rows(summary: DataSummary, min_count: int) -> None:
-    """Raise PolicyRefusal if the device's whole training set is too small; a base station has none."""
-    if min_count > 1 and (summary.num_train or summary.labels.num_samples) < min_count:
-        raise refusal("min_count", f"the site has fewer than {min_count} training rows")
-
-
-def check_dictionary(policy: SitePolicy, data: DeviceData) -> None:
-    """Raise PolicyRefusal if a policy needs a data dictionary, and the data are not read by one."""
-    if policy.needs_dictionary and not isinstance(data.experiment.data, DeclaredData):
+def check_data(policy: SitePolicy, data: DeviceData) -> None:
+    """Raise PolicyRefusal if a policy needs a dictionary or the site's own data, which the run lacks."""
+    settings = data.experiment.data
+    if policy.needs_dictionary and not isinstance(settings, DeclaredData):
         raise refusal("needs_dictionary", "data.schema_from must name a data dictionary")
+    if (policy.min_count or 1) > 1 and (settings.is_users or settings.file) and not data.summary.is_local:
+        raise refusal("min_count", "it needs data of each device; write {device} in data.file")
 
 
 def check_schema(policy: SitePolicy, data: DeviceData, schema: Schema) -> None:
-    """Raise PolicyRefusal if a schema needs a column that is not listed, or lacks a withheld class."""
+    """Raise PolicyRefusal if a schema needs a column that is not listed."""
     if policy.columns is not None:
         used = [column.name for column in schema.columns if column.num_features]
         found = match_names(used, [column.name for column in data.summary.columns])
         absent = dict.fromkeys(list_name(name) for name in used if name not in found)
         if unlisted := [name for name in absent if not match_names([name], policy.columns)]:
             raise refusal("columns", f"the model needs {listed(unlisted)}")
-    code = schema.labels
-    if code.kind == "classes" and data.summary.is_local:
-        known = {
-            value_key(one, match_case=code.match_case) for one in code.classes or range(code.num_outputs)
-        }
-        rare = [label for label, size in data.summary.labels.values if size < policy.min_count]
-        if lacking := [one for one in rare if value_key(one, match_case=code.match_case) not in known]:
-            reason = f"a class of fewer than {policy.min_count} rows is unknown; list all in data.classes"
-            raise refusal("min_count", reason, f"or remove the rows of {listed(map(str, lacking))}")
 
 
 def describe_statistics(summary: DataSummary, label_columns: Sequence[str]) -> str:

@@ -10,7 +10,8 @@ import torch
 
 from node.learning.inputs import Inputs
 from node.learning.model.own_scaling import OwnScaling, numeric_features, scale_inputs
-from protocol.data.columns import FIXED_DATES, UNIT_FACTOR
+from protocol.data.columns import UNIT_FACTOR
+from protocol.data.declared_schema import FIXED_DATES
 from protocol.data.schema import Schema
 from protocol.data.spelling import listed
 

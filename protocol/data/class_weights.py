@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from math import fsum, log
 
 from protocol.data.labels import ClassSizes, LabelCode, class_indexer
-from protocol.data.schema import DataSummary, Schema
+from protocol.data.schema import DataSummary, Schema, estimated_classes
 from protocol.data.spelling import listed
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -33,10 +33,10 @@ def balanced_weights(
 
 def with_balanced_weights(schema: Schema, summaries: Sequence[DataSummary], experiment: Experiment) -> Schema:
     """Return the schema with the weights for the local data of these devices, if they have sent counts."""
-    if schema.dictionary:  # which has the weights already
+    if schema.dictionary or not any(one.train_classes or one.labels.min_count for one in summaries):
         return schema
-    sizes = [one.train_classes for one in summaries]
-    weights = balanced_weights(sizes, schema.labels, experiment) if any(sizes) else ()
+    sizes = (estimated_classes(one, schema.labels) for one in summaries)
+    weights = balanced_weights(sizes, schema.labels, experiment) if experiment.task.balances_classes else ()
     return schema.model_copy(update={"class_weights": weights})
 
 

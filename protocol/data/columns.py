@@ -14,7 +14,6 @@ from protocol.data.precision import Moments, needs_float64, pooled
 from protocol.data.record import Record
 from protocol.data.spelling import (
     as_setting,
-    list_name,
     list_pattern,
     listed,
     match_names,
@@ -33,13 +32,10 @@ DAYS_PER_YEAR = 365.2425
 FEW_CELLS = 20
 MIN_CYCLES = 1.5
 """The periods of a cycle that a log must span. With fewer, the cycle only tells a model when a row was."""
-LARGE_NUMBER = 10
 UNIT_FACTOR = 5
 MIN_UNLIKE_FEATURES = 3
 """Another unit changes several features of an encoder. Fewer may differ just as the sites' classes do."""
 CENTRED_STANDARD_ERRORS = 2.5
-FIXED_DATES = {"fill": 18262.0, "mean": 18262.0, "deviation": 10 * DAYS_PER_YEAR}
-"""Scaling of dates that needs no statistics: decades since 1 January 2020."""
 
 
 class ColumnCounts(Record):
@@ -49,6 +45,8 @@ class ColumnCounts(Record):
     kind: ColumnKind
     num_filled: NonNegativeInt = 0
     num_missing: NonNegativeInt = 0
+    num_unusual: NonNegativeInt = 0
+    """Filled cells that differ from the median. If they are few, the sums reveal their values."""
     total: FiniteFloat = 0.0
     squares: Annotated[FiniteFloat, Field(ge=0)] = 0.0
     """Sum of squared distances from the site's mean; plain squares would cancel for large numbers."""
@@ -79,7 +77,9 @@ class ColumnCounts(Record):
     @property
     def _smallest_group(self) -> float:
         """The fewest rows that the mean describes. That of zeros and ones is a count of each."""
-        return min(self.total, self.num_filled - self.total) if self.is_binary else self.num_filled
+        if self.is_binary:
+            return min(self.total, self.num_filled - self.total)
+        return self.num_unusual or self.num_filled
 
     @property
     def is_binary(self) -> bool:
@@ -137,13 +137,10 @@ class Column(Record):
 def agree_on_columns(
     sites: Sequence[Sequence[ColumnCounts]],
     data: Data,
-    *,
-    is_private: bool = False,
     devices: Sequence[int] = (),
 ) -> tuple[tuple[Column, ...], list[str], list[str]]:
     """Return the columns in the order of the first site, notes on what became of them, and warnings.
 
-    is_private: whether `data.standardise = false` keeps all statistics of numbers and dates out of features.
     devices: the number of each site in messages; by default 0, 1, and so on.
     Raises BadInput that names all columns on which sites cannot agree.
     """
@@ -157,10 +154,7 @@ def agree_on_columns(
     if units := [fault for counts in aligned if (fault := _unlike_units(counts, devices))]:
         raise BadInput(f"{data.file}: {'; '.join(units[:20])}; use one unit in a column, or data.ignore")
     columns = _with_steady_tails([_column(counts, data) for counts in aligned], aligned)
-    is_fixed = is_private and not data.standardise
-    columns = _without_trend(columns, aligned, data.time, is_fixed=is_fixed)
-    if is_fixed:
-        columns = tuple(map(_without_statistics, columns))
+    columns = _without_trend(columns, aligned, data.time)
     if large := [column.name for column in columns if column.num_features > MAX_CATEGORIES]:
         raise BadInput(
             f"{data.file}: a column may have {MAX_CATEGORIES:,} categories across all devices; set "
@@ -173,11 +167,7 @@ def agree_on_columns(
             'data.text with data.encoder = "hashing"'
         )
     pairs = list(zip(columns, aligned, strict=True))
-    return (
-        columns,
-        list(_notes(pairs, data, is_fixed=is_fixed)),
-        [*_warnings(pairs, data, devices), *_unscaled(pairs if is_fixed else ())],
-    )
+    return columns, list(_notes(pairs, data)), list(_warnings(pairs, data, devices))
 
 
 def _padded(sites: Sequence[Sequence[ColumnCounts]]) -> Iterator[Sequence[ColumnCounts]]:
@@ -196,15 +186,6 @@ def _padded(sites: Sequence[Sequence[ColumnCounts]]) -> Iterator[Sequence[Column
         yield padded
 
 
-def unequal_lists(sites: Sequence[Sequence[ColumnCounts]]) -> tuple[str, ...]:
-    """Return the lists whose positions are not all filled equally often."""
-    filled = Counter[str]()
-    for site in sites:
-        filled.update({one.name: one.num_filled for one in site})
-    levels = {(list_name(name), number) for name, number in filled.items() if list_pattern(name)}
-    return tuple(sorted(name for name, number in Counter(name for name, _ in levels).items() if number > 1))
-
-
 def _with_steady_tails(columns: list[Column], aligned: list[list[ColumnCounts]]) -> tuple[Column, ...]:
     """Scale positions that few lists reach like earlier ones; two close values would magnify all others."""
     earlier: dict[str, tuple[int, float]] = {}
@@ -218,7 +199,7 @@ def _with_steady_tails(columns: list[Column], aligned: list[list[ColumnCounts]])
 
 
 def _without_trend(
-    columns: Sequence[Column], aligned: Sequence[Sequence[ColumnCounts]], time: str, *, is_fixed: bool
+    columns: Sequence[Column], aligned: Sequence[Sequence[ColumnCounts]], time: str
 ) -> tuple[Column, ...]:
     """Keep only the covered cycles of a log's time, and of the dates that advance with it."""
     changed = list(columns)
@@ -227,7 +208,7 @@ def _without_trend(
         for k, (column, counts) in enumerate(zip(columns, aligned, strict=True)):
             distance = hypot(column.mean - clock.mean, column.deviation - clock.deviation)
             advances = column.kind == clock.kind == "dates" and distance < clock.deviation / 2
-            if k == place or (advances and not is_fixed):
+            if k == place or advances:
                 # Evenly spaced times span sqrt(12) standard deviations.
                 spans = [sqrt(12 * one.squares / one.num_filled) for one in counts if one.num_filled]
                 periods = tuple(one for one in column.periods_days if MIN_CYCLES * one <= max(spans))
@@ -301,7 +282,10 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
     # The update of Chan, Golub and LeVeque, as in scikit-learn's StandardScaler.partial_fit.
     mean = sum(one.total for one in filled) / number
     shifts = [(one, one.total / one.num_filled - mean) for one in filled]
-    deviation = sqrt(sum(one.squares + one.num_filled * shift * shift for one, shift in shifts) / number) or 1
+    deviation = sqrt(sum(one.squares + one.num_filled * shift * shift for one, shift in shifts) / number)
+    if not deviation and any(one.is_withheld for one in counts):  # their values may be of any size
+        return Column(name=name, kind="unused")
+    deviation = deviation or 1
     if filled[0].kind == "numbers":
         exact = _unrounded(filled) if data.standardise else None
         mean, deviation = exact or (mean, deviation)
@@ -336,19 +320,6 @@ def _unrounded(filled: Sequence[ColumnCounts]) -> tuple[float, float] | None:
     return (mean, deviation) if deviation and needs_float64(mean, deviation) else None
 
 
-def _without_statistics(column: Column) -> Column:
-    """Return a column of numbers or dates in which the features of a row depend on no other row."""
-    if column.kind == "dates":
-        periods = (DAYS_PER_YEAR, 7, 1) if column.has_trend else (7, 1)
-        return column.model_copy(update=FIXED_DATES | {"periods_days": periods})
-    return column.model_copy(update={"fill": 0.0, "mean": 0.0, "deviation": 1.0, "is_float64": False})
-
-
-def has_statistics(column: Column) -> bool:
-    """Say whether a column is scaled or filled by statistics of the training rows."""
-    return column != _without_statistics(column)
-
-
 def _texts(counts: Sequence[ColumnCounts]) -> Counter[str]:
     texts = Counter[str]()
     for one in counts:
@@ -356,9 +327,7 @@ def _texts(counts: Sequence[ColumnCounts]) -> Counter[str]:
     return texts
 
 
-def _notes(
-    pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], data: Data, *, is_fixed: bool
-) -> Iterator[str]:
+def _notes(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], data: Data) -> Iterator[str]:
     titles = {
         "numbers": "numbers, standardised" if data.standardise else "numbers",
         "categories": "categories, one-hot",
@@ -375,8 +344,7 @@ def _notes(
         use = f"only as cycles ({listed(cycles)})" if cycles else "not as a feature"
         yield f"time of a log, {use}: {shown(column.name)}"
     gaps = [(column, sum(one.num_missing for one in counts)) for column, counts in pairs]
-    filled = "with the feature 0" if is_fixed else "filled with the mean"
-    for kinds, title in (("numbers", "dates"), filled), (("categories",), "in no category"):
+    for kinds, title in (("numbers", "dates"), "filled with the mean"), (("categories",), "in no category"):
         if names := [f"{one.name} ({number:,})" for one, number in gaps if number and one.kind in kinds]:
             yield f"missing values in training rows, {title}: {listed(names)}"
     if empty := [column.name for column, counts in pairs if all(one.is_empty for one in counts)]:
@@ -412,10 +380,10 @@ def _unlike_scales(counts: Sequence[ColumnCounts], devices: Sequence[int]) -> st
     }
     if not sites:
         return ""
-    order = sorted(sites, key=lambda device: _size(sites[device]))
+    order = sorted(sites, key=lambda device: root_mean_square(sites[device]))
     small, large = sites[order[0]], sites[order[-1]]
     narrow, wide = (sqrt(one.moments.squares / one.num_filled) for one in (small, large))
-    factor = _size(large) / _size(small)
+    factor = root_mean_square(large) / root_mean_square(small)
     is_centred = abs(small.moments.mean) < CENTRED_STANDARD_ERRORS * narrow / sqrt(small.num_filled)
     means_differ = is_centred or abs(large.moments.mean) >= UNIT_FACTOR * abs(small.moments.mean)
     if min(factor, wide / narrow) < UNIT_FACTOR or not means_differ:
@@ -423,18 +391,7 @@ def _unlike_scales(counts: Sequence[ColumnCounts], devices: Sequence[int]) -> st
     return f"{small.name} ({factor:,.0f} times as large at device {order[-1]} as at device {order[0]})"
 
 
-def _unscaled(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]]) -> list[str]:
-    """Return a warning of columns whose raw numbers would use up the clip norm of a private step."""
-    large = [
-        column.name
-        for column, counts in pairs
-        if column.kind == "numbers" and any(one.num_filled and _size(one) > LARGE_NUMBER for one in counts)
-    ]
-    remedy = "which slows private training; scale them in the file by public constants, to about 1"
-    return [f"numbers far above 1 are not standardised in {listed(large)}, {remedy}"] if large else []
-
-
-def _size(counts: ColumnCounts) -> float:
+def root_mean_square(counts: ColumnCounts) -> float:
     """Return the root mean square of a column's numbers."""
     return hypot(counts.moments.mean, sqrt(counts.moments.squares / counts.num_filled))
 
@@ -446,7 +403,8 @@ def _warnings(
     for column, counts in pairs:
         number = sum(one.num_filled for one in counts)
         if column.kind == "unused":
-            unused += [column.name] if number else []
+            is_withheld = any(one.is_withheld for one in counts)
+            unused += [column.name] if number and not is_withheld else []
             continue
         empty += [
             f"{column.name} at device {devices[k]}"
@@ -475,7 +433,7 @@ def _warnings(
     if rare:
         yield (
             f"rare or long texts get no category of their own: {listed(rare)}; list a column in "
-            "data.categories to keep all its values, unless a site policy withholds them"
+            "data.categories to keep all its values, except those that a site has in only a few rows"
         )
     if merged:
         yield f"texts that differ in case are one category: {listed(merged)}; see data.match_case"

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from math import log1p
 
-from protocol.data.columns import DAYS_PER_YEAR, FIXED_DATES, MIN_CYCLES, Column
+from protocol.data.columns import DAYS_PER_YEAR, MIN_CYCLES, Column
 from protocol.data.dictionary import Declared, Dictionary
 from protocol.data.encoder import NUM_HASHES, EncoderUse
 from protocol.data.labels import LabelCode, LabelKind
@@ -21,6 +21,8 @@ LOG_STEPS = 1000
 """A logarithmic scale resolves at most this part of the range above the least value."""
 SKEWED_LABEL = (0.1, 0.1)
 """The centre and the scale of a skewed label, as parts of its range."""
+FIXED_DATES = {"fill": 18262.0, "mean": 18262.0, "deviation": 10 * DAYS_PER_YEAR}
+"""The scaling of dates without a range: decades since 1 January 2020."""
 _FLAGS = ({"0", "1"}, {"false", "true"}, {"no", "yes"})
 _LABEL_KINDS: dict[str, LabelKind] = {
     "classification": "classes",
@@ -78,7 +80,8 @@ def declared_schema(dictionary: Dictionary, experiment: Experiment) -> Schema:
         raise BadInput("declares no column of features; give each a range, or its categories")
     code = _label_code(labels, _LABEL_KINDS.get(experiment.task.kind, "auto"), data)
     shares = labels[0].shares if code.classes else ()
-    if experiment.task.balances_classes and experiment.has_site_data and not shares:
+    is_uncounted = experiment.has_site_data or experiment.hides_statistics
+    if experiment.task.balances_classes and is_uncounted and not shares:
         raise BadInput(
             f'column {shown(labels[0].name)}: task.class_weights = "balanced" needs its "shares"; add them, '
             "or list the weights"

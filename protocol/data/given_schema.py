@@ -22,6 +22,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import DECODING_VERSION
 from protocol.host.storage.files import require_small
 from protocol.host.storage.text_file import decode_text
+from protocol.stored.formats.settings import REMOVED_SCHEMA_FIELDS
 
 MAX_SCHEMA_BYTES = 2**30
 """A schema of `MAX_COLUMNS` columns is smaller."""
@@ -92,7 +93,7 @@ def _unknown_fields(written: object, read: object) -> Iterator[str]:
         for name, value in written.items():
             if name in fields:
                 yield from _unknown_fields(value, getattr(read, name))
-            else:
+            elif name not in REMOVED_SCHEMA_FIELDS:
                 yield f"has the unknown field {shown(name)}; {nearest(name, fields)}"
     elif isinstance(written, list) and isinstance(read, tuple):
         for pair in zip(written, read, strict=True):

@@ -47,6 +47,8 @@ class LabelCounts(Record):
     largest: int = 0
     values: Annotated[tuple[tuple[Class, int], ...], FailFast()] = ()
     """Samples with each label, if that is one text or whole number."""
+    min_count: int = 0
+    """If positive, a site has left out the classes of fewer samples, and has rounded the other counts."""
     unit: str = ""
     """What a table writes beside labels that are numbers, such as kg."""
     offsets: Annotated[tuple[FiniteFloat, ...], FailFast()] = ()
@@ -142,7 +144,8 @@ def add_counts(counts: Sequence[LabelCounts]) -> LabelCounts:
         is_distribution=len(shapes) == 1 and all(one.is_distribution for one in counts),
         least=min(one.least for one in counts),
         largest=max(one.largest for one in counts),
-        values=tuple(sorted(values.items())) if all(one.values for one in counts) else (),
+        values=tuple(sorted(values.items())) if all(one.values or one.min_count for one in counts) else (),
+        min_count=max(one.min_count for one in counts),
         unit=unit,
         offsets=max(counts, key=lambda one: one.num_samples).offsets,
     )

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import FailFast, Field, FiniteFloat
 
-from protocol.data.columns import Column, ColumnCounts, agree_on_columns, unequal_lists
+from protocol.data.columns import Column, ColumnCounts, agree_on_columns
 from protocol.data.dictionary import Dictionary
 from protocol.data.encoder import EncoderUse, described
 from protocol.data.head import PretrainedUse, SavedHead, match_head
@@ -121,12 +121,8 @@ class Schema(Record):
     """False in runs of release 0.3, which read each quotation mark in a table as a quote."""
     decoding_version: int = 1
     """The `data.decoding_version` with which the run began."""
-    unequal_lists: tuple[str, ...] = ()
-    """In a private run: the columns whose longest list determines the number of features."""
     integer_scaling: tuple[float, float] | None = None
     """Mean and deviation, if an integer x of a sample becomes the float (x - mean) / deviation."""
-    has_single_sample_class: bool = False
-    """In a private run: whether the model has an output that it would lack without one sample."""
     encoder: EncoderUse | None = None
     """None unless an encoder makes some of the columns."""
     dictionary: Dictionary | None = None
@@ -159,9 +155,7 @@ def agree(
             )
     form = common_form({f"device {device}": one.form for device, one in zip(devices, summaries, strict=True)})
     columns, notes, warnings = (
-        agree_on_columns([one.columns for one in summaries], data, is_private=is_private, devices=devices)
-        if first.columns
-        else ((), [], [])
+        agree_on_columns([one.columns for one in summaries], data, devices) if first.columns else ((), [], [])
     )
     labels, of_labels = _agree_on_labels(summaries, data, devices)
     names = first.output_names if len(first.output_names) >= labels.num_outputs and not labels.classes else ()
@@ -208,9 +202,7 @@ def agree(
         pixels=pixels,
         finds_stray_quotes=True,
         decoding_version=data.decoding_version,
-        unequal_lists=unequal_lists([one.columns for one in summaries]) if is_private else (),
         integer_scaling=scaling,
-        has_single_sample_class=is_private and _has_single_sample_class(summaries, labels),
         input_names=first.input_names,
         output_names=names[: labels.num_outputs],
         notes=(*dict.fromkeys(line for one in summaries for line in one.notes), *notes),
@@ -238,9 +230,14 @@ def _agree_on_labels(
 ) -> tuple[LabelCode, list[str]]:
     first, is_table = summaries[0], data.kind == "table"
     counts = add_counts([one.labels for one in summaries])
-    has_classes = is_table and bool(data.classes)
+    has_classes = bool(data.classes) and not is_custom(data.kind)
     if has_classes:
         counts = _with_classes(counts, data)
+    elif counts.min_count and not (counts.values or counts.largest):
+        raise BadInput(
+            f"data.classes: each class has fewer than {counts.min_count} rows at each site, so no site names "
+            "it; list all classes"
+        )
     labels, warnings = agree_on_labels(
         counts,
         first.label_kind,
@@ -276,14 +273,23 @@ def _agree_on_labels(
     return labels, warnings
 
 
+def estimated_classes(summary: DataSummary, labels: LabelCode) -> ClassSizes:
+    """Return the training rows of each class. Those that a site may withhold get half of its limit."""
+    if not (summary.labels.min_count and summary.num_train):
+        return summary.train_classes
+    index = class_indexer(labels)
+    counted = {index(label) for label, _ in summary.train_classes}
+    others = [one for k, one in enumerate(labels.classes or range(labels.num_outputs)) if k not in counted]
+    return (*summary.train_classes, *((one, summary.labels.min_count // 2) for one in others))
+
+
 def _class_shares(summaries: Sequence[DataSummary], labels: LabelCode) -> tuple[float, ...]:
     """Return the frequency of each class. One without samples counts as if it had one."""
-    counted = [pair for one in summaries for pair in one.train_classes]
-    if not counted or any(one.num_train and not one.train_classes for one in summaries):  # of a site policy
+    if not any(one.train_classes for one in summaries):
         return ()
     index = class_indexer(labels)
     sizes = [0] * labels.num_outputs
-    for label, size in counted:
+    for label, size in (pair for one in summaries for pair in estimated_classes(one, labels)):
         sizes[index(label)] += size
     total = sum(sizes)
     return tuple(max(size, 1) / total for size in sizes)
@@ -297,7 +303,7 @@ def _label_scaling(summaries: Sequence[DataSummary]) -> tuple[tuple[float, float
 
 def _with_classes(counts: LabelCounts, data: Data) -> LabelCounts:
     """Return the counts with all of `data.classes`, also those without a sample; raises BadInput."""
-    if not counts.values:
+    if not (counts.values or counts.min_count):
         raise BadInput(f"data.classes: the labels of {data.file} are not classes; remove this setting")
     names = {value_key(name, match_case=data.match_case): name for name in data.classes}
     found = {value_key(value, match_case=data.match_case): str(value) for value, _ in counts.values}
@@ -311,13 +317,6 @@ def _with_classes(counts: LabelCounts, data: Data) -> LabelCounts:
         if lacking
         else counts
     )
-
-
-def _has_single_sample_class(summaries: Sequence[DataSummary], labels: LabelCode) -> bool:
-    """Named classes have an output each; of indices, only the largest decides the number of outputs."""
-    values = add_counts([one.labels for one in summaries]).values
-    deciding = values if labels.classes else values[-1:]
-    return labels.kind == "classes" and any(number == 1 for _, number in deciding)
 
 
 def _numbers_beside_names(summaries: Sequence[DataSummary], devices: Sequence[int]) -> list[str]:

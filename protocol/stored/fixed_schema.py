@@ -5,6 +5,7 @@ from pathlib import Path
 
 from protocol.data.encoder import described
 from protocol.data.given_schema import read_given_schema
+from protocol.data.private import require_declared
 from protocol.data.schema import Schema
 from protocol.data.stored import DATA, read_schema, with_dictionary
 from protocol.errors import BadInput
@@ -22,6 +23,13 @@ def fixed_schema(experiment: Experiment) -> Schema | None:
     The weights of a model fit only the columns, categories, classes and scaling that it was trained with.
     The result is None if this host has no such schema. Raises BadInput for a damaged one.
     """
+    schema = _named_schema(experiment)
+    if schema and not schema.dictionary and experiment.hides_statistics and not experiment.is_evaluation:
+        require_declared((column for column in schema.columns if column.num_features), experiment)
+    return schema
+
+
+def _named_schema(experiment: Experiment) -> Schema | None:
     data = experiment.data
     if data.schema_from:
         return read_given_schema(experiment)

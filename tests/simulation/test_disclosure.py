@@ -217,23 +217,23 @@ def test_nothing_forbidden_leaves_a_site(tmp_path, seed):
     for mistake in mistakes:
         getattr(trial, mistake)()
     fleet = trial.run(has_policy)
-    forbidden = ["MarkName", "MarkIgnored", rf"(?<![\w.]){ID // 1000}\d{{3}}\b"]
+    forbidden = ["MarkName", "MarkRare", "MarkIgnored", rf"(?<![\w.]){ID // 1000}\d{{3}}\b"]
     if has_policy or "with_whole_export" not in mistakes:
         forbidden.append("MarkNoConsent")
     if has_policy:
-        forbidden += ["MarkUnlisted", "faith", "MarkRare", "MarkPath"]
+        forbidden += ["MarkUnlisted", "faith", "MarkPath"]
         assert not list(tmp_path.glob("*/imported"))
         assert "attack" not in trial.settings or not fleet.messages(1, "ready")
     for site in range(2):
         sent = b"\n".join(fleet.sent[site])
         assert fleet.messages(site, "hello") or len(mistakes) > 1, fleet.world.transcript
         assert not re.findall("|".join(forbidden).encode(), sent, re.IGNORECASE), mistakes
-        check_numbers(fleet, site, trial.settings, MIN_COUNT if has_policy else 1)
+        check_numbers(fleet, site, trial.settings, MIN_COUNT if has_policy else 5)
         assert (b"data_offsets" in sent) <= ("with_uploads" in mistakes and not has_policy)
         if mistakes == ["with_nothing_wrong"]:  # the search sees what may leave
             assert fleet.exit_codes == [0, 0]
             assert b"north" in sent
-            assert (b"MarkRare" in sent) == (b"MarkUnlisted" in sent) == (not has_policy)
+            assert (b"MarkUnlisted" in sent) == (not has_policy)
             assert fleet.messages(site, "report")[-1]["metrics"]
         if mistakes == ["with_dictionary"]:
             assert fleet.exit_codes == [0, 0]

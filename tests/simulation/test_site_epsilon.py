@@ -23,16 +23,23 @@ from tests.support.dictionaries import write_dictionary
 
 FULL_BATCHES = {"batch_size": 512}
 """Their accounting has a closed form, and takes no time."""
+FIELDS = [
+    {"name": "age", "type": "number", "constraints": {"minimum": 0, "maximum": 120}},
+    {"name": "outcome", "type": "string", "constraints": {"enum": ["ill", "well"]}},
+]
+DECLARED = {"schema_from": "dictionary.json", "ignore": []}
 DRAFT = {"dry_run": True, "write_policy": True}
 
 
 @pytest.fixture
 def hospitals(tmp_path):
-    return Hospitals(tmp_path)
+    hospitals = Hospitals(tmp_path)
+    write_dictionary(hospitals.hub / DECLARED["schema_from"], FIELDS)
+    return hospitals
 
 
 def private(**privacy):
-    return {"training": FULL_BATCHES, "privacy": {"secret": True} | privacy}
+    return {"data": DECLARED, "training": FULL_BATCHES, "privacy": privacy}
 
 
 def status(folder):
@@ -145,13 +152,9 @@ def test_the_total_counts_a_run_that_has_used_the_folder_while_the_site_waited(h
 
 
 def test_an_evaluation_spends_nothing_and_erases_nothing(hospitals):
-    fields = [
-        {"name": "age", "type": "number", "constraints": {"minimum": 0, "maximum": 120}},
-        {"name": "outcome", "type": "string", "constraints": {"enum": ["ill", "well"]}},
-    ]
     settings = private(epsilon=8, test_scores="local")
     for name in ("first", "second"):
-        dictionary = write_dictionary(hospitals.hub / f"{name}.json", fields, public=name == "second")
+        dictionary = write_dictionary(hospitals.hub / f"{name}.json", FIELDS, public=name == "second")
         settings["data"] = {"schema_from": dictionary.name, "ignore": []}
         fleet = hospitals.run(name, **settings)
         (hospitals.hub / "first.json").unlink(missing_ok=True)
@@ -187,9 +190,15 @@ def test_a_damaged_record_stops_only_a_site_that_needs_the_total(hospitals):
     assert hospitals.run("third", **private(epsilon=1)).exit_codes == [5, 5]
 
 
-def test_test_scores_can_stay_at_the_site(hospitals):
-    fleet = hospitals.run(**private(epsilon=8, test_scores="local"))
+def test_test_scores_stay_at_the_site(hospitals):
+    fleet = hospitals.run(**private(epsilon=8))
     assert (fleet.summary.valid, fleet.summary.metrics_mean) == (True, {})
     assert not any(one.get("metrics") or one.get("classes") for one in fleet.messages(0, "report"))
     assert "test scores stay at the sites" in json.dumps(fleet.summary.warnings)
     assert read_health(hospitals.folders[0]).model.score is not None
+
+
+def test_a_site_refuses_to_send_statistics_in_a_new_private_run(hospitals):
+    fleet = hospitals.run(**private(epsilon=8, statistics="coordinator"))
+    assert fleet.exit_codes == [5, 5]
+    assert not fleet.messages(0, "data_read")

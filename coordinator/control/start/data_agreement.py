@@ -10,7 +10,8 @@ from protocol.components.loader import short
 from protocol.data.class_weights import with_balanced_weights
 from protocol.data.columns import ColumnCounts, require_same_names
 from protocol.data.header import Header, check_ignored
-from protocol.data.schema import DataSummary, Schema, agree
+from protocol.data.private import agreed_schema
+from protocol.data.schema import DataSummary, Schema
 from protocol.data.schema_fit import check_fit
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput
@@ -191,7 +192,7 @@ class DataAgreement:
         """Return the schema for the first devices; it expects as many samples of each later one."""
         experiment, devices, ones = self.experiment, list(summaries), list(summaries.values())
         if self._given is None or len({one.common_test for one in ones}) > 1:  # which `agree` refuses
-            schema = agree(ones, experiment.data, is_private=experiment.privacy.is_on, devices=devices)
+            schema = agreed_schema(ones, experiment, devices)
             warnings = list(schema.warnings)
         else:
             schema = self._given
@@ -299,8 +300,8 @@ def changed_data(experiment: Experiment, device: int) -> BadInput:
     return BadInput(
         f"{_setting(experiment, device)}: the data of device {device} have changed since the run began; "
         "restore them, or start a run in a new folder"
-        + ", in which data.allow_new_rows = true would permit this"
-        * may_allow
+        + ", in which data.allow_new_rows = true would permit this" * may_allow
+        + "; a site also needs its own folder, which has the key of their hash" * experiment.hides_statistics
     )
 
 

@@ -96,7 +96,7 @@ def _with_sole_text(experiment: Experiment) -> EncoderChoice:
     """Return the column for an encoder that the user has named, if a text is the only input."""
     data = experiment.data
     takes_texts = data.kind == "table" and data.encoder not in ("none", "signal")
-    text = advise(experiment).sole_text if takes_texts and not data.file.lower().endswith(".npz") else ""
+    text = advise(experiment).sole_text if takes_texts and not data.is_array else ""
     return EncoderChoice(fixed={"data.text": text} if text else {})
 
 

@@ -59,7 +59,8 @@ from protocol.data.dictionary import DeclaredData
 from protocol.data.identifiers import without_identifiers
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.pixels import agree_on_pixels
-from protocol.data.schema import DataSummary, Schema, agree, common_form
+from protocol.data.private import agreed_schema, unscaled_warnings
+from protocol.data.schema import DataSummary, Schema, common_form
 from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
@@ -125,7 +126,7 @@ class DeviceData:
             test(),
             weight=len(mine) * num_clients(experiment) / schema.num_train if weighted else 1.0,
             class_weights=once(DeviceData._balanced_weights, self, schema)
-            if experiment.task.balances_classes and not self.summary.is_local
+            if experiment.task.balances_classes and not (self.summary.is_local or experiment.hides_statistics)
             else class_weights(experiment, schema),
             decision_offsets=decision_offsets(experiment, schema),
             label_deviations=tuple(deviation for _, deviation in scaling),
@@ -309,6 +310,9 @@ def open_data(
     with _opening:
         found, rows, summary = _open_as_possible(request, experiment)
     summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
+    if experiment.hides_statistics and not experiment.has_given_schema:
+        warnings = (*summary.warnings, *unscaled_warnings(summary.columns, experiment.data))
+        summary = summary.model_copy(update={"warnings": warnings})
     if summary.is_local and device not in learners(experiment):
         unused = f"device {device} uses its data only for testing, since aggregation.server_trains = false"
         if experiment.aggregation.num_relays:
@@ -347,7 +351,7 @@ def open_all(
         found = dict.fromkeys(line for one in summaries for line in one.warnings if given.dictionary)
         schema = given.model_copy(update={"num_train": num_train, "warnings": (*given.warnings, *found)})
     else:
-        schema = agree(summaries, experiment.data, is_private=experiment.privacy.is_on, devices=devices)
+        schema = agreed_schema(summaries, experiment, devices)
     if len(devices) < len(everyone):
         schema = schema.model_copy(update={"num_train": schema.num_train * len(everyone) // len(devices)})
     return opened, with_balanced_weights(schema, summaries, experiment)

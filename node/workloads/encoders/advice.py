@@ -36,7 +36,7 @@ def advise(experiment: Experiment) -> Advice:
     data = experiment.data
     files = dict.fromkeys(of_device(data.file, device) for device in range(experiment.devices))
     # With an encoder, the matrix of an npz file stays whole.
-    data = data.model_copy(update={"encoder": "signal" if data.file.lower().endswith(".npz") else "none"})
+    data = data.model_copy(update={"encoder": "signal" if data.is_array else "none"})
     tables = (read_table(file, data, numeric_labels=False) for file in files if lexists(file))
     with suppress(BadInput, StopIteration):  # reading it for the run explains the error
         table = next(tables)

@@ -47,7 +47,7 @@ def draft_dictionary(experiment: Experiment) -> tuple[str, list[str]]:
     """Return a Table Schema in JSON for the table of an experiment, and notes on it; raises BadInput."""
     data, task = experiment.data, experiment.task.kind
     table = read_table(data.file, data, numeric_labels=task in ("regression", "multilabel"))
-    if table.samples is not None or data.file.lower().endswith(".npz"):
+    if table.samples is not None or data.is_array:
         raise BadInput(f"{data.file}: has arrays, and a data dictionary declares columns; use a CSV file")
     texts, table = table.split_texts() if data.has_encoder else ({}, table)
     draft = _Draft(table, data)

@@ -9,6 +9,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.checks.attacks import check_attacks
 from protocol.experiment.checks.changing import check_changing_graph
 from protocol.experiment.checks.compression import check_mixing_step
+from protocol.experiment.checks.private_data import check_private_data
 from protocol.experiment.checks.secure import check_secure
 from protocol.experiment.checks.trace import check_trace
 from protocol.experiment.checks.traits import PARTS, find_unmet_needs
@@ -34,6 +35,7 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
         yield from _check_pairs(experiment)
     yield from _check_model(experiment)
     yield from _check_table(experiment)
+    yield from check_private_data(experiment)
     yield from _check_task(experiment)
     if experiment.data.kind == "synthetic" and experiment.data.num_samples < 2 * experiment.data.num_classes:
         yield (

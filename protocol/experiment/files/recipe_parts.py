@@ -10,6 +10,7 @@ from typing import NamedTuple
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.inactive import Settings
+from protocol.experiment.sections.learning import IN_FILES
 
 MAX_ADAMW_RATE = 0.03
 """A higher learning rate is meant for SGD."""
@@ -118,6 +119,9 @@ def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[st
         yield "training.weight_decay"
     if "radio.kind" in listed and settings["radio.kind"] != "ideal":
         yield "radio.kind"
+    # These were chosen for a built-in data set. Written by the user, they would not be listed.
+    if settings["data.kind"] in IN_FILES or is_custom(settings["data.kind"]) or settings["data.label"]:
+        yield from ("privacy.secret", "privacy.test_scores")
     yield from _unsuitable_split(settings, listed)
     # A long training raises epsilon, and the decision rule reveals the sizes of the classes.
     if settings["privacy.noise_multiplier"]:

@@ -137,6 +137,11 @@ RULES = (
     Rule("`data.kind` is `sums`", lambda e, _: e.data.kind == "sums", {"task.kind": "solutions"}),
     Rule("the task is for a language model", lambda e, _: e.has_language_model, {"model.kind": "deepseek"}),
     Rule(
+        "training is private, on a built-in data set",
+        lambda e, draft: e.privacy.is_on and not e.data.is_users and draft.is_open("privacy.secret"),
+        {"privacy.secret": False, "privacy.test_scores": "coordinator"},
+    ),
+    Rule(
         "a table or an encoder has no model, and training is private",
         lambda e, draft: _needs_tabular_model(e, draft) and e.privacy.is_on,
         {"model.kind": "mlp", "model.hidden": []},

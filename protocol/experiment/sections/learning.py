@@ -116,10 +116,11 @@ class Data(Section):
     categories: Annotated[tuple[str, ...], When("kind = table")] = ()
     """Columns whose values are taken literally as categories or classes, even numbers and `NA`."""
     classes: Annotated[
-        tuple[Annotated[str, Field(coerce_numbers_to_str=True, min_length=1)], ...], When("kind = table")
+        tuple[Annotated[str, Field(coerce_numbers_to_str=True, min_length=1)], ...],
+        When("kind = table|image_folder|leaf"),
     ] = ()
-    """All classes, including those that only later sites or rows have. If empty, the classes are those
-    present at the start."""
+    """All classes, including those that are rare at each site, or that only later sites or rows have. If
+    empty, the classes are those present at the start."""
     schema_from: Annotated[str, When("kind = table")] = ""
     """A data dictionary (see `hearsay docs consortium`), or `data.json` of an earlier run. It fixes the
     columns, categories, classes and scaling. If empty, those of `model.start_from` are kept, or the first
@@ -235,6 +236,11 @@ class Data(Section):
         whole = EncoderModel(kind="pretrained", name=self.encoder_model, image_size=self.encoder_image_size)
         name, _, revision = self.encoder_model.partition("@")
         return whole if whole.folder else whole.model_copy(update={"name": name, "revision": revision})
+
+    @property
+    def is_array(self) -> bool:
+        """Whether the samples are an array in an npz file, rather than named columns."""
+        return self.kind == "table" and self.file.lower().endswith(".npz")
 
     @property
     def is_users(self) -> bool:

@@ -31,11 +31,14 @@ class Privacy(Section):
     """The delta for which epsilon is reported. Keep it well below 1 / (samples of a device)."""
     max_epsilon: Annotated[float, Field(gt=0)] = inf
     """Privacy budget of each device. Once a local step would exceed it, the device only mixes."""
-    secret: bool = False
+    secret: bool = True
     """Whether the noise is secret, as the guarantee requires. Batches, noise and dropout then use the
     operating system's randomness instead of the seed, so runs are not reproducible. Training losses stay on
-    the device."""
-    test_scores: Literal["coordinator", "local"] = "coordinator"
+    the device. `false` declares a repeatable simulation, and is chosen for built-in data sets."""
+    statistics: Annotated[Literal["coordinator", "local"], When("secret = true")] = "local"
+    """Who gets the statistics and a plain hash of the user's data. `coordinator` voids the guarantee, and
+    sites refuse it; runs that began before release 0.11 have it."""
+    test_scores: Literal["coordinator", "local"] = "local"
     """Who gets the scores on a site's test rows, which have no noise. With `local`, an invited site keeps
     them; simulated devices report them in any case."""
 

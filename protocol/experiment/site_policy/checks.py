@@ -97,7 +97,7 @@ def check_settings(policy: SitePolicy, experiment: Experiment) -> None:
             remedy = 'if the names are right, add "data.columns" to [require]'
             raise refusal("columns", "data.columns could give any column an allowed name", remedy)
     training = experiment.training
-    if training.calibration_rounds and training.batch_size < policy.min_count:
+    if training.calibration_rounds and training.batch_size < (policy.min_count or 1):
         raise refusal("min_count", f"calibration needs a training.batch_size of at least {policy.min_count}")
 
 
@@ -128,6 +128,11 @@ def check_default_settings(policy: SitePolicy | None, experiment: Experiment) ->
         raise default_refusal(
             "with privacy.secret = false, the noise follows from the seed; set it to true",
             'for a trial, join with a site policy that has "privacy.secret" = false in [require]',
+        )
+    privacy = experiment.privacy
+    if privacy.is_on and privacy.secret and privacy.statistics != "local":
+        raise default_refusal(
+            "statistics would void the epsilon; leave out privacy.statistics", "only earlier runs may keep it"
         )
 
 

@@ -13,6 +13,8 @@ from protocol.experiment.sections.learning import Data
 from protocol.experiment.site_policy.requirements import as_text, read_requirements
 from protocol.host.storage.files import require_small
 
+MIN_COUNT = 5
+"""The fewest rows behind a category, class or mean that leaves a site, unless its policy has another."""
 _Name = Annotated[str, Field(pattern=r"^[^\x00]+$")]
 
 
@@ -32,8 +34,8 @@ class SitePolicy(BaseModel):
         description='quoted file names with the output of sha256sum, as in "net.py" = "sha256:..."',
     )
     """The custom code that may be imported."""
-    min_count: int = Field(default=1, ge=1, description="a whole number of at least 1")
-    """The fewest rows behind a statistic that leaves the site."""
+    min_count: int | None = Field(default=None, ge=1, description="a whole number of at least 1")
+    """The fewest rows behind a statistic that leaves the site; None means `MIN_COUNT` where it can hold."""
     min_sites: int | None = Field(default=None, ge=3, description="a whole number of at least 3")
     """The fewest sites over which a secure sum may go on when others are lost; None waits for all."""
     messages: Literal["coordinator", "local"] = Field(

@@ -16,6 +16,7 @@ T = TypeVar("T")
 
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
 """Errors of a file system without locks, such as Lustre unless it is mounted with `flock`."""
+SECRET_BYTES = 32
 MAX_SMALL_BYTES = 64 * 2**20
 """The limit for files of settings and short records, which are read whole."""
 
@@ -109,3 +110,16 @@ def lock(descriptor: int, *, wait: bool, shared: bool = False) -> None:
     except OSError as error:
         if error.errno not in NO_LOCKS:
             raise
+
+
+def stored_secret(file: Path) -> bytes:
+    """Return the secret in a file that only this user can read; the first caller creates it."""
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with os.fdopen(os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600), "r+b") as opened:
+        lock(opened.fileno(), wait=True)
+        if len(secret := opened.read()) < SECRET_BYTES:
+            opened.seek(0)
+            opened.write(secret := secrets.token_hex(SECRET_BYTES).encode())
+            opened.flush()
+            os.fsync(opened.fileno())
+    return secret

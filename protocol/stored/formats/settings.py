@@ -48,6 +48,8 @@ RENAMED_VALUES: Mapping[tuple[str, str], str] = {
 """Today's key with a former value, and today's name for that value."""
 REMOVED_KEYS: Mapping[str, object] = {"log.former_fields": False}
 """Settings that no longer exist, each with its last default."""
+REMOVED_SCHEMA_FIELDS = ("has_single_sample_class", "unequal_lists")
+"""Entries of a stored schema that no longer exist. They had no effect on the encoding."""
 FORMER_DEFAULTS: Mapping[Release, Mapping[str, object]] = {
     FIRST_RELEASE: {
         "aggregation.correction": "none",
@@ -60,6 +62,9 @@ FORMER_DEFAULTS: Mapping[Release, Mapping[str, object]] = {
         "device.tx_circuit_power_w": 0.0,
         "model.scale_labels": False,
         "privacy.noise_for": "all_rounds",
+        "privacy.secret": False,
+        "privacy.statistics": "coordinator",
+        "privacy.test_scores": "coordinator",
         "radio.grid": "continuous",
         "radio.sensing": "graph",
         "validation.cap_loss": False,

@@ -7,6 +7,7 @@ from hearsay.cli.init.comments import commented
 from hearsay.cli.init.private import _gradient_noise
 from node.commands.describe import describe
 from node.learning.privacy.accountant import with_noise
+from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from tests.support.dictionaries import FIELDS, patients, write_dictionary, write_rows
 
@@ -43,9 +44,14 @@ def test_with_a_public_dictionary_epsilon_is_a_guarantee(init, tmp_path, overrid
     assert "no guarantee" not in lines
 
 
-@pytest.mark.parametrize(("public", "caveat"), [(False, "drafted from private rows"), (None, "exact means")])
-def test_init_says_why_epsilon_is_no_guarantee(init, public, caveat):
-    assert caveat in init("privacy.epsilon=3", public=public)[1]
+def test_init_says_why_epsilon_is_no_guarantee(init):
+    assert "drafted from private rows" in init("privacy.epsilon=3", public=False)[1]
+    assert "from the known seed" in init("privacy.epsilon=3", "privacy.secret=false", public=None)[1]
+
+
+def test_init_asks_for_a_dictionary(init):
+    with pytest.raises(BadInput, match="--draft-dictionary"):
+        init("privacy.epsilon=3", public=None)
 
 
 def test_the_learning_rate_falls_with_the_noise(init):

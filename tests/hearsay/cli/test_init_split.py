@@ -123,10 +123,11 @@ def test_long_log_has_a_smaller_test_set(init):
 def test_only_a_log_gets_final_rounds(init):
     assert "final rounds" in init(log())
     assert load(FILE).validation.final_rounds == 10
-    for other in ("privacy.noise_multiplier=1", "validation.fraction=0", "data.test_by=samples"):
-        assert not load(FILE, [other]).has_final_rounds
+    private = ["privacy.noise_multiplier=1", "privacy.secret=false"]
+    for other in (private, ["validation.fraction=0"], ["data.test_by=samples"]):
+        assert not load(FILE, other).has_final_rounds
     with pytest.raises(BadInput, match=r"validation\.final_rounds.*privacy"):
-        load(FILE, ["privacy.noise_multiplier=1", "validation.final_rounds=5"])
+        load(FILE, [*private, "validation.final_rounds=5"])
     FILE.write_text(FILE.read_text() + '[[stage]]\nname = "a"\n[[stage]]\nname = "b"\n')
     assert [stage.has_final_rounds for stage in load_stages(FILE).values()] == [False, True]
     FILE.unlink()

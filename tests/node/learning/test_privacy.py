@@ -48,7 +48,7 @@ N = 40
 X = torch.randn(N, 6, generator=torch.Generator().manual_seed(0))
 Y = torch.arange(N) % 3
 SAMPLES, TASK = InMemory(X, Y), Classification()
-ON = {"noise_multiplier": 1.0}
+ON = {"noise_multiplier": 1.0, "secret": False}
 OUTSIDE = []
 
 

@@ -83,7 +83,7 @@ def test_sites_get_a_real_network_and_a_verdict(init):
 @pytest.mark.parametrize(
     ("override", "displaced"),
     [
-        ("privacy.noise_multiplier=1", "validation"),
+        ("privacy.noise_multiplier=1 privacy.secret=false", "validation"),
         ("budget.joules=5", "validation"),
         ("aggregation.participation=0.5", "validation"),
         ("training.momentum=0.9", "optimiser"),
@@ -103,7 +103,7 @@ def test_sites_get_a_real_network_and_a_verdict(init):
     ],
 )
 def test_an_override_displaces_only_its_part(init, override, displaced, name):
-    experiment, _ = init(X > 1, override, name=name)
+    experiment, _ = init(X > 1, *override.split(), name=name)
     assert experiment.model.kind == ("mlp" if displaced == "model" else "tabular")
     assert experiment.training.optimiser == ("sgd" if displaced == "optimiser" else "adamw")
     assert experiment.validation.is_on == (displaced != "validation")

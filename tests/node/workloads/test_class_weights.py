@@ -99,21 +99,13 @@ def test_private_steps_weight_the_clipped_gradients(clip_norm):
     torch.testing.assert_close(gradients.clipped_sums(weighted_task(), batch)[1][0], expected)
 
 
-def test_only_listed_weights_keep_the_privacy_guarantee():
-    for weights, num_caveats in ("balanced", 1), ([1, 2, 3], 0):
-        private = experiment_of(
-            task={"class_weights": weights}, privacy={"noise_multiplier": 1, "secret": True}
-        )
-        assert len(describe(private).epsilon_caveats) == num_caveats
-
-
 @pytest.mark.parametrize(
     ("sizes", "overrides", "chosen"),
     [
         ({"rare": 10}, ["model.kind=mlp"], "balanced"),
         ({"other": 70, "typo": 1}, ["model.kind=mlp"], None),
         ({"rare": 10}, ["model.kind=mlp", "task.decision_rule=most_likely"], "most_likely"),
-        ({"rare": 10}, ["privacy.noise_multiplier=1"], None),
+        ({"rare": 10}, ["privacy.noise_multiplier=1", "privacy.secret=false"], None),
     ],
 )
 def test_choice_of_init(tmp_path, monkeypatch, sizes, overrides, chosen):

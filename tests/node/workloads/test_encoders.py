@@ -429,7 +429,7 @@ def test_a_site_is_told_that_its_texts_are_used(init):
 
 def test_hashed_texts_send_no_statistics(init):
     data = opened(init("tickets-{device}.csv", "data.text=body")[0])[0][0]
-    summary = released_summary(data, None)
+    summary = released_summary(data, None, 1)
     assert [(one.name, one.total, one.squares, one.categories) for one in summary.columns[1:]] == [
         ("body", 0, 0, ())
     ]
@@ -530,7 +530,7 @@ def test_init_lists_rare_classes_only_if_every_site_has_them(folder, first, seco
     experiment = with_overrides(tomllib.loads(text), [], source="")
     data = opened(experiment)[0][0]
     if are_listed:
-        assert len(released_summary(data, None).labels.values) == 26
+        assert len(released_summary(data, None, 1).labels.values) == 26
     else:
         with pytest.raises(BadInput, match="look like identifiers"):
-            released_summary(data, None)
+            released_summary(data, None, 1)

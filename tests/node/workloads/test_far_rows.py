@@ -6,7 +6,8 @@ import torch
 
 from node.learning.model.own_scaling import INPUTS
 from node.workloads.far_rows import FarRows
-from protocol.data.columns import FIXED_DATES, Column
+from protocol.data.columns import Column
+from protocol.data.declared_schema import FIXED_DATES
 from protocol.data.schema import Schema
 
 USUAL = np.random.default_rng(0).normal(size=(40, 5))

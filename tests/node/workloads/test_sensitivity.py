@@ -22,6 +22,7 @@ from protocol.data.stored import StoredData
 from protocol.errors import BadInput
 from protocol.experiment.files.resolve import parse
 from protocol.wire.messages.from_device import Hello
+from tests.support.dictionaries import write_dictionary
 from tests.support.private_parts import NUM_SAMPLES
 
 PARTS = "tests.support.private_parts"
@@ -30,13 +31,13 @@ BODIES = ("linear", "dropout", "convolution")
 BOUND = 2.001
 
 
-def private(data, model, *, batch_size=NUM_SAMPLES, clip_norm=0.1, seed=1):
+def private(data, model, *, batch_size=NUM_SAMPLES, clip_norm=0.1, seed=1, secret=False):
     settings = {
         "devices": 1,
         "seed": seed,
         "aggregation": {"kind": "none"},
         "training": {"batch_size": batch_size},
-        "privacy": {"noise_multiplier": 1.0, "clip_norm": clip_norm},
+        "privacy": {"noise_multiplier": 1.0, "clip_norm": clip_norm, "secret": secret},
     }
     return parse(settings | {"data": data, "model": model}, source="f")
 
@@ -62,7 +63,8 @@ def noisy_sum(experiment, *, tried=False):
     if tried:
         try_step(experiment, samples, schema, checks=True)
     module = build_model(experiment, schema).module
-    steps = private_steps(experiment, module, len(samples), 0)
+    seeded_noise = {"privacy": experiment.privacy.model_copy(update={"secret": False})}
+    steps = private_steps(experiment.model_copy(update=seeded_noise), module, len(samples), 0)
     steps.begin_round(0)
     with seeded(experiment.seed):
         steps.set_gradients(task, steps.draw(task, samples))
@@ -120,7 +122,7 @@ def test_collate_function_that_mixes_samples_is_refused(kind):
         noisy_sum(own(kind), tried=True)
 
 
-def table(folder, first_row, **settings):
+def table(folder, first_row, *, secret=False, **settings):
     """Return an experiment whose table has numbers with gaps, dates with gaps, and categories."""
     rows = [
         f"{k / 10 if k % 2 else ''},{f'{13 + k % 9}/0{1 + k % 7}/2021' * bool(k % 3)},{'ab'[k % 2]},{k % 2}"
@@ -129,7 +131,7 @@ def table(folder, first_row, **settings):
     for name, lines in ("train", [first_row, *rows[1:]]), ("test", rows):
         (folder / f"{name}.csv").write_text("\n".join(["dose,day,ward,label", *lines]))
     files = {"kind": "table", "file": str(folder / "train.csv"), "test_file": str(folder / "test.csv")}
-    return private(files | settings, {"kind": "mlp", "hidden": [5]})
+    return private(files | settings, {"kind": "mlp", "hidden": [5]}, secret=secret)
 
 
 def caveats(experiment, **privacy):
@@ -138,38 +140,57 @@ def caveats(experiment, **privacy):
     return epsilon_caveats(experiment.model_copy(update=update), opened(experiment)[1], [10, NUM_SAMPLES])
 
 
-def test_remedies_for_a_table_remove_the_marks_and_bound_the_sensitivity(tmp_path):
-    usual, other = "0.5,20/01/2021,a,0", "-5000,20/01/1900 06:30,c,1"
+def test_dictionary_bounds_the_sensitivity_of_a_table(tmp_path):
+    usual, other = "0.5,20/01/2021,a,0", "-5000,20/01/2021,b,1"
+    fields = [
+        {"name": "dose", "type": "number", "constraints": {"minimum": -9000, "maximum": 9000}},
+        {"name": "ward", "type": "string", "constraints": {"enum": ["a", "b"]}},
+        {"name": "label", "type": "integer", "constraints": {"enum": [0, 1]}},
+    ]
+    file = write_dictionary(tmp_path / "dictionary.json", fields, public=True)
 
     def sensitivity(**settings):
         return (
             noisy_sum(table(tmp_path, usual, **settings)) - noisy_sum(table(tmp_path, other, **settings))
         ).norm()
 
-    scaled, named, ordered = caveats(table(tmp_path, usual))
-    assert "scale or fill dose, day; set data.standardise = false" in scaled
-    assert named.endswith('set data.ignore = ["ward"]')
-    assert ordered.endswith('set data.date_format = "%d/%m/%Y"')
     assert sensitivity(ignore=["ward", "day"]) > BOUND
-    remedies = {"standardise": False, "ignore": ["ward"], "date_format": "%d/%m/%Y"}
-    assert caveats(table(tmp_path, other, **remedies)) == ()
-    assert 0 < sensitivity(**remedies) <= BOUND
-    [rare] = caveats(table(tmp_path, "1,,a,7", **remedies))
-    assert "a class has one sample" in rare
+    assert caveats(table(tmp_path, other, secret=True, schema_from=str(file))) == ()
+    assert 0 < sensitivity(secret=True, schema_from=str(file)) <= BOUND
+
+
+def test_array_is_not_scaled_by_its_rows(tmp_path):
+    def arrays(first, *, secret):
+        x, y = np.random.default_rng(0).normal(size=(NUM_SAMPLES, 3)), np.arange(NUM_SAMPLES) % 2
+        np.savez(tmp_path / "test.npz", x=x, y=y)
+        x[0] = first
+        np.savez(tmp_path / "train.npz", x=x, y=y)
+        files = {"file": str(tmp_path / "train.npz"), "test_file": str(tmp_path / "test.npz")}
+        return private({"kind": "table", **files}, {"kind": "mlp", "hidden": [5]}, secret=secret)
+
+    def sensitivity(**settings):
+        return (noisy_sum(arrays(0, **settings)) - noisy_sum(arrays(5000, **settings))).norm()
+
+    assert 0 < sensitivity(secret=True) <= BOUND < sensitivity(secret=False)
+    assert not opened(arrays(0, secret=True))[1].warnings
+    [warning] = opened(arrays(5000, secret=True))[1].warnings
+    assert warning.startswith("numbers far above 1 are not standardised in column 1,")
 
 
 def test_run_that_began_with_statistics_keeps_them(tmp_path):
-    """Release 0.3 filled empty cells with the mean, and its private runs resume and predict with that."""
-    experiment = table(tmp_path, "1,,a,0", standardise=False, ignore=["ward", "day"])
+    """Private runs of earlier releases filled empty cells with the mean, and resume and predict with that."""
+    experiment = table(tmp_path, "1,,a,0", ignore=["ward", "day"])
+    former = experiment.privacy.model_copy(update={"secret": True, "statistics": "coordinator"})
+    experiment = experiment.model_copy(update={"privacy": former})
     summary, network = open_data(experiment, "classes").summary, lay_out(experiment)
-    for is_private in False, True:
-        schema = agree([summary], experiment.data, is_private=is_private)
-        stored = StoredData(is_local=False, fingerprints=(summary.fingerprint,), encoding=schema)
-        roster = Roster(experiment, "a-run", str(tmp_path), network, data_before=stored)
-        *_, sent = roster.receive(b"0", Hello(pid=1, host="h"), 0.0)
-        assert agree_on_data(Mock(), sent.message, summary) == schema
-        assert (schema.columns[0].fill == 0) == is_private
-        assert any("fill dose" in line for line in epsilon_caveats(experiment, schema, [1])) != is_private
+    schema = agree([summary], experiment.data)
+    stored = StoredData(is_local=False, fingerprints=(summary.fingerprint,), encoding=schema)
+    roster = Roster(experiment, "a-run", str(tmp_path), network, data_before=stored)
+    *_, sent = roster.receive(b"0", Hello(pid=1, host="h"), 0.0)
+    assert agree_on_data(Mock(), sent.message, summary) == schema
+    assert schema.columns[0].fill > 0
+    [caveat] = epsilon_caveats(experiment, schema, [1])
+    assert caveat.endswith('set privacy.statistics = "local"')
 
 
 def test_marks_of_seed_and_delta():

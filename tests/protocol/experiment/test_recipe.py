@@ -40,6 +40,7 @@ SGD = {
     "training.clip_norm": 1,
     "model.damp_gradients": True,
 }
+SIMULATED_PRIVACY = {"privacy.noise_multiplier": 1, "privacy.secret": False}
 NO_VALIDATION = {"validation.fraction": 0, "validation.patience_rounds": 30}
 
 
@@ -100,15 +101,14 @@ def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_fil
     rng = np.random.default_rng([KINDS.index(kind), in_file])
     for setting in rng.choice(settings, round(share * len(settings)), replace=False):
         try:
-            expected = flat(build(plain, setting, in_file=in_file))
+            expected = build(plain, setting, in_file=in_file)
         except BadInput:
             continue
         found = build(written[kind], setting, in_file=in_file)
         # A run folder may have a former default without effect, so that displaces nothing.
-        kept = [
-            key for key, value in setting.items() if not (was_default(key, value) and inactive(found, key))
-        ]
-        assert all(flat(found).get(key) == expected.get(key) for key in kept), setting
+        former = [key for key, value in setting.items() if was_default(key, value)]
+        kept = setting.keys() - {key for key in former if inactive(found, key) or inactive(expected, key)}
+        assert all(flat(found).get(key) == flat(expected).get(key) for key in kept), setting
         assert build(tomllib.loads(dump(found))) == found, setting  # as in a run folder
         num_valid += 1
     assert num_valid > 10
@@ -137,7 +137,7 @@ def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_fil
         ),
         (
             "classes",
-            {"privacy.noise_multiplier": 1},
+            SIMULATED_PRIVACY,
             NO_VALIDATION
             | {"rounds": 30, "training.local_steps": 5, "training.batch_size": 32}
             | {"task.decision_rule": "most_likely"},
@@ -187,7 +187,7 @@ def test_a_custom_model_gets_only_options_that_it_takes(written, tmp_path, param
     ("setting", "in_file", "line"),
     [
         ({"training.optimiser": "adamw", "training.momentum": 0.9, "budget.joules": 5}, False, "momentum"),
-        ({"validation.fraction": 0.2, "privacy.noise_multiplier": 1}, True, "validation.fraction = 0.2"),
+        ({"validation.fraction": 0.2} | SIMULATED_PRIVACY, True, "validation.fraction = 0.2"),
         ({"recipe": [], "training.momentum": 0.9}, False, "adamw"),
         ({"training.momentun": 0.9}, True, "did you mean"),
         ({"recipe": "table"}, True, "expected a list of settings"),
@@ -314,8 +314,9 @@ def sweep_warnings(table, axis, overrides=()):
     ["training.momentum=0,0.9", "method=dpsgd,scaffold,fedbuff", "privacy.noise_multiplier=0,1"],
 )
 def test_a_sweep_warns_once_with_a_remedy_that_works(written, axis):
-    [warning] = sweep_warnings(written["classes"], axis)
-    assert not sweep_warnings(written["classes"], axis, warning.split(" --set ")[1:])
+    common = ["privacy.secret=false"] * axis.startswith("privacy")
+    [warning] = sweep_warnings(written["classes"], axis, common)
+    assert not sweep_warnings(written["classes"], axis, common + warning.split(" --set ")[1:])
 
 
 @pytest.mark.parametrize(

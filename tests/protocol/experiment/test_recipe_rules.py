@@ -23,6 +23,7 @@ TEXT = {"data.kind": "text", "data.file": "book.txt"}
 RATE = "training.learning_rate"
 OPTIMISER = "training.optimiser"
 ADAPTIVE = {"training.local_steps": "adaptive", "budget.joules": 1}
+PRIVATE = {"privacy.epsilon": 3, "privacy.secret": False}
 CASES = [
     ({}, {"recipe": ()}),
     ({"data.kind": "quadratic"}, {"model.kind": "vector", "task.kind": "quadratic"}),
@@ -39,7 +40,8 @@ CASES = [
     (TABLE | {"training.local_steps": 5}, {"training.local_steps": 5, "training.local_epochs": 0}),
     (TABLE | {"validation.fraction": 0}, {"validation.fraction": 0}),
     (TABLE | {"budget.joules": 1}, {"model.kind": "tabular", "validation.fraction": 0}),
-    (TABLE | {"privacy.epsilon": 3}, {"model.kind": "mlp", "model.hidden": (), "validation.fraction": 0}),
+    (TABLE | PRIVATE, {"model.kind": "mlp", "model.hidden": (), "validation.fraction": 0}),
+    ({"privacy.epsilon": 3}, {"privacy.secret": False, "privacy.test_scores": "coordinator"}),
     (TABLE | {"model.hidden": [8]}, {"model.kind": "mlp", "recipe": ()}),
     (TABLE | {"model.kind": "cnn"}, {"model.kind": "cnn", "recipe": ()}),
     (TABLE | {"model.kind": "tabular"}, {OPTIMISER: "adamw", RATE: 0.01, "validation.fraction": 0}),
@@ -121,7 +123,8 @@ def test_only_the_last_stage_learns_the_test_rows(write):
 def test_stages_share_the_model_and_the_split(write):
     file = write(
         'data = {kind = "table", file = "rows.csv", group = "person"}\n'
-        'stage = [{name = "one"}, {name = "two", privacy.epsilon = 3, data.partition = "groups"}]'
+        'stage = [{name = "one"}, '
+        '{name = "two", privacy = {epsilon = 3, secret = false}, data.partition = "groups"}]'
     )
     one, two = load_stages(file).values()
     assert one.model == two.model
@@ -131,7 +134,7 @@ def test_stages_share_the_model_and_the_split(write):
 @pytest.mark.parametrize(
     ("written", "further"),
     [
-        (TABLE, {"privacy.epsilon": 3}),
+        (TABLE, PRIVATE),
         ({OPTIMISER: "adamw"}, {OPTIMISER: "sgd"}),
         ({"codec.kind": "top_k"}, {"codec.share": 0.01}),
         ({"codec.kind": "top_k"}, {"codec.kind": "float32"}),

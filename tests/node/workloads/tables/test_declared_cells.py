@@ -162,7 +162,7 @@ def test_a_regression_is_scaled_by_its_range(site):
     opened, schema = site(rows, data={"label": "age"}, wanted="numbers")
     assert schema.label_scaling == ((60, 20),)
     assert opened.found.samples.labels(np.arange(59)).tolist() == [row["age"] for row in rows[1:]]
-    assert not released_summary(opened, schema).label_moments
+    assert not released_summary(opened, schema, 1).label_moments
 
 
 def test_booleans_as_several_labels(site):

@@ -7,7 +7,6 @@ import pyarrow.parquet as pq
 import pytest
 
 from node.workloads.tables.table import encode_rows
-from protocol.data.schema import agree
 from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
@@ -101,8 +100,6 @@ def test_sites_agree_on_the_longest(file):
         assert site.share(schema).train.x.tolist() == [[1, 2, 3, 4, 7]] * 16
     assert not schema.warnings
     assert "padded: v[0][1], v[1][1]" in check_fit(first.summary, schema, data)[0]
-    assert agree([first.summary, second.summary], data, is_private=True).unequal_lists == ("v",)
-    assert not agree([first.summary], data, is_private=True).unequal_lists
 
 
 def test_rare_positions_are_scaled_like_the_others(file):

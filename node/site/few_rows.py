@@ -1,0 +1,89 @@
+"""Keeps the categories, classes and means of few rows at a site."""
+
+from node.workloads.data.datasets import DeviceData
+from protocol.data.labels import IGNORED, ClassSizes, LabelCounts
+from protocol.data.schema import DataSummary, Schema
+from protocol.data.spelling import listed, value_key
+from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.base.site_files import is_per_device
+from protocol.experiment.evaluation import evaluates_mean
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.site_policy.policy import MIN_COUNT, SitePolicy, refusal
+
+
+def min_count_of(policy: SitePolicy | None, experiment: Experiment, *, has_default_terms: bool) -> int:
+    """Return the fewest rows behind a statistic that leaves a device.
+
+    The default does not cover data that all sites have, or a script, whose rows Hearsay does not know.
+    """
+    if policy and policy.min_count:
+        return policy.min_count
+    may_be_own = is_per_device(experiment.data.file) or is_custom(experiment.data.kind)
+    return MIN_COUNT if has_default_terms and may_be_own and not experiment.has_script else 1
+
+
+def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int) -> DataSummary:
+    """Return the statistics without any category, class or mean of fewer than `min_count` rows.
+
+    Raises PolicyRefusal if the run cannot do without them.
+    """
+    if min_count == 1 or not summary.is_local:
+        return summary
+    require_enough_rows(summary, min_count)
+    if evaluates_mean(experiment) and summary.num_test < min_count:
+        raise refusal("min_count", f'training.evaluate = "mean" would score fewer than {min_count} rows')
+    columns = tuple(column.without_rare(min_count) for column in summary.columns)
+    withheld = [new.name for old, new in zip(summary.columns, columns, strict=True) if new is not old]
+    labels = summary.labels
+    train_classes = _rounded(summary.train_classes, min_count)
+    if any(size < min_count for _, size in (*labels.values, *summary.train_classes)):
+        labels = _without_rare_classes(labels, len(summary.output_names), min_count)
+        withheld.append("the labels")
+    notes = summary.notes
+    if withheld:
+        notes += (f"values of fewer than {min_count} rows stay at their site: {listed(withheld)}",)
+    changes = {"columns": columns, "labels": labels, "train_classes": train_classes, "notes": notes}
+    return summary.model_copy(update=changes)
+
+
+def _without_rare_classes(labels: LabelCounts, num_named: int, min_count: int) -> LabelCounts:
+    """Return the counts of the frequent classes; `num_named` indices have a name, and so reveal nothing."""
+    values = _rounded(labels.values, min_count)
+    numbers = [label for label, _ in values if isinstance(label, int) and label != IGNORED]
+    numbers += [0, max(num_named - 1, 0)]
+    changes = {"values": values, "least": min(numbers), "largest": max(numbers), "min_count": min_count}
+    return labels.model_copy(update=changes)
+
+
+def _rounded(sizes: ClassSizes, min_count: int) -> ClassSizes:
+    """If some classes are rare, return only the others, with multiples of `min_count` as their sizes.
+
+    The rare rows count for the largest class. Otherwise, a subtraction from all rows would give their number.
+    """
+    frequent = {label: size for label, size in sizes if size >= min_count}
+    num_rare = sum(size for _, size in sizes) - sum(frequent.values())
+    if not num_rare:
+        return sizes
+    if frequent:
+        frequent[max(frequent, key=frequent.__getitem__)] += num_rare
+    return tuple((label, min_count * round(size / min_count)) for label, size in frequent.items())
+
+
+def require_enough_rows(summary: DataSummary, min_count: int) -> None:
+    """Raise PolicyRefusal if the device's whole training set is too small; a base station has none."""
+    if min_count > 1 and (summary.num_train or summary.labels.num_samples) < min_count:
+        raise refusal("min_count", f"the site has fewer than {min_count} training rows")
+
+
+def require_known_classes(data: DeviceData, schema: Schema, min_count: int) -> None:
+    """Raise PolicyRefusal if the schema lacks a class that the site has withheld."""
+    code = schema.labels
+    if code.kind != "classes" or not data.summary.is_local:
+        return
+    known = {value_key(one, match_case=code.match_case) for one in code.classes or range(code.num_outputs)}
+    rare = [label for label, size in data.summary.labels.values if size < min_count and label != IGNORED]
+    if lacking := [one for one in rare if value_key(one, match_case=code.match_case) not in known]:
+        has_function = is_custom(data.experiment.data.kind)
+        place = "the attribute `classes` of the data set" if has_function else "data.classes"
+        reason = f"a class of fewer than {min_count} rows is unknown; list all in {place}"
+        raise refusal("min_count", reason, f"or remove the rows of {listed(map(str, lacking))}")
