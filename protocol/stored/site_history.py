@@ -1,17 +1,21 @@
 """What a site folder's own records say about the runs that the site has begun."""
 
+from collections.abc import Iterator
+from math import inf
 from pathlib import Path
 
+from protocol.experiment.base.site_files import of_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import defaults, inactive
 from protocol.experiment.files.site_paths import is_in_folder
 from protocol.experiment.files.toml_file import dump, files_read
 from protocol.experiment.files.toml_text import dotted_items
+from protocol.experiment.site_policy.checks import file_hash
 from protocol.host.storage.files import read_stored
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.stored.formats.settings import RELEASE, Release
 from protocol.stored.reading import StoredSettings
-from protocol.stored.site import DISCLOSURES, RECORD_SETTINGS, Site, read_site
+from protocol.stored.site import DISCLOSURES, RECORD_EVENTS, RECORD_SETTINGS, Site, read_site
 from protocol.stored.site_privacy import has_started
 
 _DISCLOSING = (
@@ -38,7 +42,14 @@ def release_that_began(folder: Path, site: Site, here: Experiment) -> Release:
         begun = read_settings(record / RECORD_SETTINGS)
     else:  # releases before 0.6 kept no record
         begun = read_settings(folder / EXPERIMENT) if read_site(folder) == site else None
-    return begun.release if begun and _discloses_the_same(begun, here) else RELEASE
+    if begun is None or begun.release == RELEASE:
+        return RELEASE
+    files = {key: Path(of_device(file, site.device)) for key, file in files_read(here).items()}
+    for key, before, now in _changed_settings(begun, here):
+        has_same_name = key in files and Path(str(before)).name == Path(str(now)).name
+        if not (has_same_name and _may_have_moved(files[key], Path(here.folder), record)):
+            return RELEASE
+    return begun.release
 
 
 def read_settings(file: Path) -> StoredSettings | None:
@@ -46,14 +57,19 @@ def read_settings(file: Path) -> StoredSettings | None:
     return read_stored(file, lambda content: StoredSettings.parse(content.decode()), _REMEDY)
 
 
-def _discloses_the_same(begun: StoredSettings, here: Experiment) -> bool:
-    """Return whether a run has the data and protections of stored settings. Its files may have moved."""
+def _changed_settings(begun: StoredSettings, here: Experiment) -> Iterator[tuple[str, object, object]]:
+    """Yield each changed setting of data or protections, with its stored and its offered value."""
     offered = dict(dotted_items(StoredSettings.parse(dump(here)).table))
-    files = files_read(here)
     for key, before in dotted_items(begun.table):
-        if key.startswith(_DISCLOSING) and key in defaults() and key in offered and not inactive(here, key):
-            has_moved = key in files and Path(str(before)).name == Path(str(offered[key])).name
-            has_moved = has_moved and is_in_folder(files[key], Path(here.folder))
-            if before != offered[key] and not has_moved:
-                return False
-    return True
+        is_changed = key.startswith(_DISCLOSING) and key in defaults() and before != offered.get(key, before)
+        if is_changed and not inactive(here, key):
+            yield key, before, offered[key]
+
+
+def _may_have_moved(file: Path, working_folder: Path, record: Path) -> bool:
+    """Return whether a file is in the working folder, or has the content that a run has read before."""
+    if is_in_folder(file, working_folder):
+        return True
+    digest = file_hash(file)
+    events = read_stored(record / RECORD_EVENTS, bytes, _REMEDY, max_bytes=inf)
+    return bool(digest and events and digest.encode() in events)

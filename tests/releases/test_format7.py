@@ -87,6 +87,7 @@ def test_site_and_coordinator_know_the_spent_epsilon(study):
 def test_site_refuses_a_run_that_exceeds_its_total_epsilon(commands, study):
     """The site folder remembers a policy that allows 5 in total, and each run spends about 3."""
     folder = study / "sites"
+    (folder / "site-0.csv").symlink_to(study / "site-0.csv")  # a new run reads only the working folder
     coordinator = commands.start("run", "experiment.toml", "--no-figure", cwd=folder)
     invitation = "experiment.invitations/device-0.invitation"
     site = commands.python(NO_EXEC, "join", invitation, "--folder=site-0", cwd=folder)

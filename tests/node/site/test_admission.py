@@ -12,7 +12,7 @@ from node.site.protections import OfferedProtections
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput, PolicyRefusal
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.toml_file import with_parts_in
+from protocol.experiment.files.toml_file import with_files, with_parts_in
 from protocol.stored.reading import stored_experiment
 from protocol.stored.site import read_site
 from protocol.stored.site_protections import TERMS, SiteTerms
@@ -147,3 +147,17 @@ def test_a_stored_run_keeps_its_terms_but_lends_them_to_no_other(tmp_path, relea
     assert not has_default_terms(stored, run_id)
     other_label = stored.data.model_copy(update={"label": "load"})
     assert has_default_terms(stored.model_copy(update={"data": other_label}), run_id)
+
+
+def test_a_stored_run_still_reads_its_file_outside_the_working_folder_after_a_move(tmp_path):
+    home = shutil.copytree(STORED / "format10/sites", tmp_path / "home")
+    shutil.copy(STORED / "format10/site-0.csv", tmp_path)
+    folder = home / "interrupted-0"
+    moved = with_files(
+        stored_experiment(home / "interrupted"), {"data.file": f"{tmp_path}/site-{{device}}.csv"}
+    )
+    gate = Gate()
+    gate.admit(
+        welcome_to(moved, read_site(folder).run_id), with_parts_in(moved, home), folder, has_coordinator=True
+    )
+    assert not gate.has_default_terms
