@@ -138,12 +138,12 @@ def test_a_stored_run_keeps_its_terms_but_lends_them_to_no_other(tmp_path, relea
 
     assert [has_default_terms(stored, run_id) for _ in range(2)] == [False, False]
     assert has_default_terms(stored, "another")
-    outside = tmp_path / "site-0.csv"
-    (home / "site-0.csv").rename(outside)
+    (tmp_path / "site-0.csv").write_text("another table")
+    (home / "site-0.csv").unlink()
     elsewhere = stored.data.model_copy(update={"file": str(tmp_path / "site-{device}.csv")})
     with pytest.raises(PolicyRefusal, match="outside the site's working folder"):
         has_default_terms(stored.model_copy(update={"data": elsewhere}), run_id)
-    outside.rename(home / "site-0.csv")
+    (home / "site-0.csv").touch()
     assert not has_default_terms(stored, run_id)
     other_label = stored.data.model_copy(update={"label": "load"})
     assert has_default_terms(stored.model_copy(update={"data": other_label}), run_id)
