@@ -11,7 +11,7 @@
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
 # make check      formatter, linter, types, import contracts, Dockerfile, scripts of the page
 # make simulate   1,000 seeded plans of faults in one process: up to 15 minutes
-# make chaos      200 random plans of faults, which no run may hang or lose results in: an hour
+# make chaos      240 random plans of faults, which no run may hang or lose results in: an hour
 # make reproduce  the quick pages of the papers that need no download, in runs/: minutes on two cores
 # make methods    the table of all methods, and five of them as docs/figures/methods.png: seven minutes
 # make picture    the dashboard of a run, as docs/figures/dashboard.png; needs Chromium and an idle machine
@@ -109,9 +109,10 @@ check: $(VENV)/dev.installed
 simulate: $(VENV)/dev.installed
 	$(BIN)/python -m tests.simulation --plans 1000
 	$(BIN)/python -m tests.simulation --plans 100 --sleeping
+	$(BIN)/python -m tests.simulation --plans 100 --accidents
 
 chaos: $(VENV)/dev.installed
-	$(BIN)/python -m tests.tools.chaos --plans 200
+	$(BIN)/python -m tests.tools.chaos --plans 240
 
 reproduce: $(VENV)/node.installed
 	$(BIN)/hearsay reproduce p1 --quick

@@ -69,7 +69,7 @@ class DevicesLost(RunError):
     """A run has lost devices without which no other can continue."""
 
     folder: Path | None = None
-    """The run folder, once it is known that no restart follows."""
+    """The run folder, once it is known."""
 
 
 class EndedAlone(HearsayError):

@@ -26,6 +26,7 @@ from coordinator.results.log.events import (
     closing_events,
     sum_by_way,
 )
+from coordinator.results.summary.accidents import accident_warnings
 from coordinator.results.summary.evaluation_cost import evaluation_warnings
 from coordinator.results.summary.validity import late_warnings, missing_models, privacy_spent, spent_budgets
 from protocol.errors import BadInput
@@ -206,6 +207,7 @@ class Recorder:
         device, rounds = member.device, member.rounds
         may_be_kill = loss.cause in KILLED or (ran_elsewhere and loss.cause in ("silent", "hung"))
         kill = find_planned_kill(self._roster.experiment, device, rounds) if may_be_kill else None
+        is_undone = self._roster.is_repeatable and bool(self._roster.failure)
         self.note(
             Died(
                 device=device,
@@ -214,9 +216,11 @@ class Recorder:
                 cause=loss.cause,
                 wall_s=self._wall_s,
                 fault=kill,
+                is_undone=is_undone,
             )
         )
-        self._forget(device)
+        if not is_undone:  # or rounds would count as complete without it
+            self._forget(device)
 
     def returned(self, member: Member) -> None:
         """Record that a lost device is back, or that an absent one has joined."""
@@ -270,10 +274,10 @@ class Recorder:
         without_model = tuple(m.device for m in self._roster.members if m.lacks_model)
         self._folder.history.influence.close()  # a late device reports rounds that were already measured
         warnings = late_warnings(self._folder.history, experiment, of_scores=self._view.shows_scores)
-        warnings += missing_models(without_model)
+        warnings += missing_models(without_model) + accident_warnings(self._folder.history, experiment)
         with suppress(BadInput):  # the summary names a damaged record, once the end is in the log
             warnings += spent_budgets(privacy_spent(self._folder.path, experiment), experiment)
-        for warning in warnings:
+        for warning in () if has_failed and self._roster.is_repeatable else warnings:
             sys.stderr.write(f"hearsay: warning: {warning}\n")
         self.note(
             Ended(

@@ -10,6 +10,7 @@ Invariants (docs/developers/architecture.md has the states):
 - A member stands for one process. A new one gets a higher incarnation, and the old one is no longer heard.
   While a site may be alive, its new process is only a candidate, so that refusing it costs the run nothing.
 - Each loss is announced to all active neighbours, or ends the run if no device can continue without it.
+  In a repeatable run none can, since the results would change.
 - Corrections are reset after each loss, and again once all devices are in step after a return or an outage.
 - A device that waits for parameters has an active donor; if none is left, it is lost again.
 - A finished device gets Bye only when none is active, since a neighbour may still need its frames.
@@ -47,6 +48,7 @@ from coordinator.results.log.events import Scheduled
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput, DevicesLost, HearsayError, RunError
 from protocol.experiment.cycles import with_flops
+from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import sizes_of, with_sizes
 from protocol.host.loss import Loss, left_after
@@ -125,6 +127,8 @@ class Roster:
     """Devices that were lost or have returned, until the event log has it."""
     in_containers: bool = False
     """Whether the devices are containers on this host."""
+    is_repeatable: bool = False
+    """Whether the run is a simulation that has to give the same bits whatever happens to its processes."""
     statistics_apart: bool = True
     """False for a run whose rounds so far have treated running statistics like parameters."""
     num_parameters: int = 0
@@ -171,6 +175,14 @@ class Roster:
     def advanced_s(self) -> float:
         """When a device last said that its long work advances."""
         return self._slow.heard_s
+
+    @property
+    def goes_back(self) -> bool:
+        """Whether an accident would now take all devices back to their checkpoints."""
+        # Finished devices are still needed to evaluate the averaged model.
+        are_needed = evaluates_mean(self.experiment) if self.phase is RunPhase.OVER else True
+        has_begun = self.phase is not RunPhase.GATHERING
+        return self.is_repeatable and has_begun and are_needed and not (self.stopped or self.failure)
 
     @property
     def data(self) -> StoredData | None:
@@ -236,9 +248,12 @@ class Roster:
                 interval = self._checkpoints.announce(
                     message, self.members, run_wall_s=now_s - self.started_s, first_round=self.first_round
                 )
-                return interval + resets + self._readmission.admit_waiting(now_s)
+                progress = self._note_progress(now_s)
+                return interval + resets + progress + self._readmission.admit_waiting(now_s)
             case Working():
-                return self._slow.pass_on(message, self.members, now_s)
+                return self._note_progress(now_s) or self._slow.pass_on(message, self.members, now_s)
+            case Waiting(given_up=tuple() as given_up) if self.goes_back:
+                return self._lose_awaited(member, given_up)
             case Waiting() | ModelPiece() | MeanMetrics():
                 return []
             case Routes():
@@ -272,6 +287,15 @@ class Roster:
             case Failed():
                 return self._handle_failure(member, message, now_s)
 
+    def _note_progress(self, now_s: float) -> list[OutgoingMessage]:
+        """Keep all devices of an asynchronous simulation waiting while any of them advances.
+
+        A device also waits for the clocks of those in later rounds, and after a resume for many such rounds.
+        """
+        if not (self.is_repeatable and self.experiment.aggregation.staleness_rounds):
+            return []
+        return self._slow.pass_on(Working(round=0), self.members, now_s)
+
     def _handle_failure(self, member: Member, failed: Failed, now_s: float) -> list[OutgoingMessage]:
         if failed.bad_input and not self.failure:  # a new process would fail likewise
             if self._data.spares_others:
@@ -304,16 +328,19 @@ class Roster:
         Raises RunError before the start.
         """
         member = self.of(device)
-        if not member.active or self.failure:
+        if not self.is_loss(device, loss) or self.failure:
             return []
         if self.phase is RunPhase.GATHERING:
             return self._gathering.lose(member, loss)
-        member.lose(loss)
-        self.changed.append(replace(member))  # a copy, since it may be back before the log has its loss
+        if member.active:
+            member.lose(loss)
+        self.changed.append(replace(member, lost=loss))  # a copy: it may be back before the log has its loss
         if self.experiment.transport.in_step and not self.stopped:
             return self._end_without(member, loss, f"over {self.experiment.transport.kind}")
         if device < self.experiment.aggregation.num_servers and not self.stopped:
             return self._end_without(member, loss, "it is the server, and")
+        if self.goes_back:
+            return self._end_without(member, loss, "in a simulation")
         self._balance.lose(device)
         return (
             self._announce_death(member)
@@ -322,6 +349,17 @@ class Roster:
             + self._scheduler.answer(self.members)
             + self._end_if_none_is_active()
         )
+
+    def is_loss(self, device: int, loss: Loss) -> bool:
+        """Say whether the end of a process matters; a finished device may take its last frames with it."""
+        return self.of(device).active or (self.goes_back and loss.cause in ("killed", "exited", "silent"))
+
+    def _lose_awaited(self, member: Member, given_up: Sequence[int]) -> list[OutgoingMessage]:
+        """Lose the device for which another one has waited in vain; a schedule waits for all devices."""
+        awaited = [m for m in self.members if m.device in given_up or (not given_up and m.gains is None)]
+        device = min(awaited, key=lambda m: (m.done, m.rounds, m.last_heard_s), default=member).device
+        reason = f"device {member.device} waited for it longer than runtime.liveness_wall_s"
+        return self.lose(device, Loss(reason, "silent"))
 
     def _announce_death(self, member: Member) -> list[OutgoingMessage]:
         death = DeviceDied(device=member.device, incarnation=member.incarnation)
@@ -400,7 +438,7 @@ class Roster:
         return messages
 
     def _end_without(self, member: Member, loss: Loss, why: str) -> list[OutgoingMessage]:
-        """End the run: no device can continue without the server, or in lockstep without any lost one."""
+        """End the run: the others need the server, and in lockstep or in a simulation they need everyone."""
         failure = f"device {member.device}: {loss}; {why} no device can continue without it"
         remedy = "; start this site again once the coordinator has run hearsay resume"
         return self._fail(failure, remedy if self._data.spares_others else "")

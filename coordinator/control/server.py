@@ -6,7 +6,7 @@ No gossip passes through it.
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from time import monotonic
+from time import monotonic, sleep
 from typing import Protocol, TypeAlias
 
 import zmq
@@ -19,6 +19,7 @@ from coordinator.control.member import Member, OutgoingMessage, State
 from coordinator.control.membership.connection_watch import ConnectionWatch
 from coordinator.control.membership.restarts import Restarts
 from coordinator.control.membership.returns import can_return
+from coordinator.control.membership.stalls import StallWatch
 from coordinator.control.recorder import Recorder, View
 from coordinator.control.roster import CLOSED, Roster, RunPhase
 from coordinator.control.run_status import update_run_status
@@ -77,6 +78,8 @@ MAX_LINK_BYTES = 2**10
 STOP_AGAIN_WALL_S = 1.0
 LOGGED_WALL_S = 1.0
 """Time between two messages that say which reports are logged."""
+SIGNAL_WALL_S = 1.0
+"""How much later than its devices the coordinator may get a signal that is meant for all of them."""
 STOP_WALL_S = 10.0
 """How long devices have to write their parameters after a stop message, or to send another piece of them."""
 
@@ -157,6 +160,8 @@ class Server:
         self._acknowledged_s = 0.0
         self._done_s = self._status_s = float("-inf")
         self._restarts = Restarts(roster.experiment.runtime.restarts)
+        self._stalls = StallWatch()
+        self._interrupt = Interrupt()
         self._watched: Sequence[int] = []
         self._poller = zmq.Poller()
         self._poller.register(socket, zmq.POLLIN)
@@ -167,6 +172,7 @@ class Server:
         Raises BadInput or RunError if the run cannot start, Interrupted if the user ended it before the
         start, RunError if it failed or no device is left.
         """
+        self._interrupt = interrupt
         try:
             self._serve(processes, interrupt)
         except BaseException as error:
@@ -201,7 +207,8 @@ class Server:
                     if has_script:
                         has_joined = self._roster.members.find(device) is not None
                         raise early_end(device, how, processes.logs, has_joined=has_joined)
-                    raise RunError(f"a device's process ended before the start ({how}); see {processes.logs}")
+                    kind = DevicesLost if self._roster.is_repeatable and how.cause == "killed" else RunError
+                    raise kind(f"a device's process ended before the start ({how}); see {processes.logs}")
                 self._lose(device, how)
                 if self._roster.can_return(device) and self._roster.of(device).state is not State.DISMISSED:
                     self._plan_restart(device)
@@ -218,6 +225,7 @@ class Server:
                 if not processes.sentinels:
                     self._lose_closed(now_s)
                 self._decide_claims(now_s)
+                self._name_awaited(now_s)
                 self._send(self._roster.end_search(now_s) + self._roster.end_if_none_rejoins(now_s))
             if interrupt.count and self._roster.phase is RunPhase.GATHERING:
                 raise Interrupted
@@ -252,6 +260,22 @@ class Server:
             if member.lost:  # its new process came too late
                 processes.kill(member.device)
         self._end(processes.logs)
+
+    def _name_awaited(self, now_s: float) -> None:
+        roster = self._roster
+        if roster.phase is RunPhase.RUNNING:
+            num_rounds = max(m.rounds for m in roster.members) - roster.first_round
+            usual_s = (self._stalls.ended_s - roster.started_s) / num_rounds if num_rounds > 0 else 0.0
+            roster.notices += self._stalls.lines(roster.members, now_s, usual_s=usual_s)
+            self._note_changes()
+
+    def _await_signal(self) -> None:
+        """Before all devices go back, see whether the run is being stopped: Slurm signals one at a time."""
+        if self._roster.goes_back:
+            end_s = monotonic() + SIGNAL_WALL_S
+            while not self._interrupt.count and monotonic() < end_s:
+                sleep(SIGNAL_WALL_S / 100)
+            self._roster.stopped = bool(self._interrupt.count)
 
     def _plan_restart(self, device: int) -> None:
         self._restarts.plan(worker_of(self._roster.experiment, device)[0], self._clock())
@@ -365,6 +389,8 @@ class Server:
             return
         sample = b""
         for part, own in zip(parts[::2], [*parts[1::2], b""], strict=False):
+            if self._roster.is_repeatable and self._roster.failure:  # the log must not see its effects
+                return
             sample = own or sample
             try:
                 member = self._roster.member(peer)
@@ -399,12 +425,15 @@ class Server:
         gathering = self._roster.phase is RunPhase.GATHERING
         member = self._roster.member(peer)
         had_left = member is not None and bool(member.left)
+        if isinstance(message, Done) and message.was_stopped:
+            self._await_signal()
         try:
             messages = self._roster.receive(peer, message, self._clock())
         except BadInput as error:
             self._send([OutgoingMessage(peer, Refuse(reason=str(error)))])
             raise
         if gathering and self._roster.phase is RunPhase.RUNNING:
+            self._stalls.ended_s = self._clock()
             self._recorder.started()
             self._begin_means()
             self._on_start()
@@ -430,7 +459,7 @@ class Server:
         if not self._recorder.has_started or not self._is_own(member, report, sample):
             self._lose(member.device, Loss("sent a report with a wrong run, device or sample size"))
             return
-        member.last_heard_s = self._clock()
+        member.last_heard_s = self._stalls.ended_s = self._clock()
         num_measured = self._folder.history.num_measured
         if not self._recorder.report(report, line, sample):
             return
@@ -484,6 +513,8 @@ class Server:
 
     def _lose(self, device: int, loss: Loss) -> None:
         self._receive_unsent()  # it may have finished
+        if self._roster.is_loss(device, loss):
+            self._await_signal()
         self._send(self._roster.lose(device, loss))
         self._note_changes()
 
@@ -521,11 +552,11 @@ class Server:
         is_lost = all(m.lost for m in self._roster.members) and not self._roster.stopped
         self._log_traffic()
         self._recorder.ended(has_failed=bool(self._roster.failure) or is_lost)
+        losses = [m.lost for m in self._roster.members if m.lost]
         if failure := self._roster.failure:
             kind = self._roster.fails_with
-            raise kind(failure if kind is BadInput else f"{failure}; see {logs}")
+            raise kind(failure if kind is BadInput else f"{failure}; see {logs}{sigkill_hint(losses)}")
         if is_lost:
-            losses = [m.lost for m in self._roster.members if m.lost]
             reasons = ", ".join(sorted({loss.reason for loss in losses}))
             raise DevicesLost(f"no device is left ({reasons}); see {logs}{sigkill_hint(losses)}")
 

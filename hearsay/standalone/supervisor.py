@@ -2,7 +2,7 @@
 
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from importlib.metadata import version
@@ -246,6 +246,9 @@ class Standalone:
         first = self._start.schedule if self._start else None
         with self.thread.locked() as state:
             return Schedule(round=gains.round, place=first.place) if first and not state.epoch else None
+
+    def say_given_up(self, devices: Collection[int]) -> None:
+        """Do nothing: without a coordinator, the run always goes on."""
 
     def say_working(self, working: Working | None) -> None:
         """Send a heartbeat, which spreads to all devices; raises as `check`."""

@@ -148,6 +148,8 @@ class ExchangeLoop:
             self.is_stalled = deadline - now < self._liveness_wall_s / 2
             self.has_reached_limit = now >= self._limit_wall_s
             if now >= deadline:
+                if now < limit_s:  # else the experiment asks for it
+                    self._control.say_given_up(inbox.waiting_for())
                 give_up()
         peers.settle()
         watch.lap("wait")

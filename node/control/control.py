@@ -13,7 +13,7 @@ import os
 import secrets
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from math import ceil
 from time import monotonic
@@ -475,8 +475,15 @@ class Control:
                     deadline = self._clock() + wait_wall_s
                 self._handle_control(message)
                 self.check()
+            if schedule is None and self._clock() >= deadline:
+                self.say_given_up(())
         self._scheduled_until = gains.round + 1
         return schedule
+
+    def say_given_up(self, devices: Collection[int]) -> None:
+        """Tell the coordinator of a timeout, ahead of the report of the round that it has changed."""
+        if self._ensure_joined():
+            self.send(Waiting(given_up=tuple(devices)))
 
     def say_working(self, working: Working | None) -> None:
         """Send a heartbeat; amid the rounds, raises as `news` does."""

@@ -74,6 +74,9 @@ class NewsFeed(Protocol):
     def ask_for_schedule(self, gains: Gains, wait_wall_s: float) -> Schedule | None:
         """Return the tree or ring for the rounds from this one on; None: gossip."""
 
+    def say_given_up(self, devices: Collection[int]) -> None:
+        """Say that this device goes on without neighbours that it has awaited, which changes its results."""
+
     def others_work(self) -> bool:
         """Say whether another device has sent a heartbeat."""
 

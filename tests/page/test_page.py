@@ -19,6 +19,7 @@ from tests.support import ROOT
 from tests.support.browser import open_page, plotted, shown
 from tests.support.logs import SITES, STARTED, between_hosts, in_turns, log_of
 from tests.support.pages import rounds_of, write_run, write_sweep
+from tests.support.run_settings import GOES_ON
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
 from tests.support.sampling import sampled
 from tests.support.waiting import TIMED, waiting_log
@@ -398,7 +399,7 @@ def test_follows_a_run_through_a_kill_a_resume_and_a_rolled_log(
 
     settings = ("rounds=60", "runtime.checkpoint_every=10", "runtime.restarts=0", "log.roll_bytes=20000")
     hold.after(12)
-    run = hearsay(small, *settings)
+    run = hearsay(small, *settings, GOES_ON)
     pids = run.wait_for_round(0)
     url, server = serve(run.out)
     with open_page(browser, url) as page:

@@ -7,6 +7,7 @@ import signal
 import numpy as np
 import pytest
 
+from tests.support.run_settings import GOES_ON
 from tests.support.runs import alive, wait_until
 from tests.support.simulated import during
 
@@ -30,7 +31,7 @@ def members(event):
 
 
 def test_gossip_between_death_and_next_tree(simulated):
-    settings = ("rounds=23", "aggregation.epoch_rounds=10", "runtime.restarts=0")
+    settings = ("rounds=23", "aggregation.epoch_rounds=10", "runtime.restarts=0", GOES_ON)
     run = simulated(*TREE, *settings, faults=[during(13, "kill", 2)])
     assert run.summary["devices_lost"] == [2]
     epochs = {event["round"]: members(event) for event in run.events("scheduled")}
@@ -71,7 +72,7 @@ def test_killed_coordinator(hold, hearsay, small, grace_s):
 
 def test_stalled_device_joins_next_tree(simulated):
     """The others wait in the tree, and then gossip."""
-    settings = ("rounds=14", "aggregation.epoch_rounds=6", "runtime.liveness_wall_s=2")
+    settings = ("rounds=14", "aggregation.epoch_rounds=6", "runtime.liveness_wall_s=2", GOES_ON)
     run = simulated(*TREE, *settings, faults=[during(7, "pause", 1, lasts_s=3.2)])
     assert not averaged(run, 0)[7]
     last = run.events("scheduled")[-1]

@@ -1,10 +1,13 @@
 """`[[fault]]`: planned faults, in real processes."""
 
 import json
+from signal import SIGKILL
 
 import pytest
 
 from protocol.experiment.experiment import Experiment
+from tests.support.run_settings import GOES_ON
+from tests.tools.chaos.accidents import AccidentPlan
 from tests.tools.chaos.one_host import CHECKPOINT_ROUNDS, OneHostPlan
 
 FAULTS = """
@@ -90,7 +93,7 @@ def test_a_device_that_is_killed_between_two_buckets_stops_no_other(hearsay, sma
     small.with_name("dies.py").write_text(DIES_BETWEEN_BUCKETS)
     text = small.read_text().replace('"mlp"\nhidden = [16]', '"dies:model"')
     small.write_text(text.replace("tx_power_dbm = 0", 'kind = "ideal"'))
-    settings = ("graph.kind=ring", "runtime.restarts=0", "training.learning_rate=0.001")
+    settings = ("graph.kind=ring", "runtime.restarts=0", "training.learning_rate=0.001", GOES_ON)
     run = hearsay(small, *settings, "transport.bucket_bytes=131072", "resources.devices_per_process=1")
     code, _, stderr = run.finish()
     assert code == 0, stderr
@@ -114,6 +117,12 @@ def test_random_plan(commands, tmp_path):
     assert not OneHostPlan("gossip", 4, faults, victim="everything", round=9, name="").carry_out(
         commands, tmp_path
     )
+
+
+@pytest.mark.processes
+def test_a_killed_worker_changes_no_result(commands, tmp_path):
+    plan = AccidentPlan("sampled clients in workers", SIGKILL, 3, round=9, delay_s=0, checkpoint_every=7)
+    assert not plan.carry_out(commands, tmp_path)
 
 
 def test_random_plans_kill_a_server_only_after_a_new_checkpoint():

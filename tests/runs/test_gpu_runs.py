@@ -23,6 +23,7 @@ from tests.support.gpu import NVIDIA_SMI, TRAINS
 from tests.support.gpu_cases import CASES, ROUNDS, TEACHER, VECTORS, write_files, write_models
 from tests.support.preloaded import HEARSAY, TRANSFORMERS, WARM_UP, preloading
 from tests.support.rendering import SURVEY
+from tests.support.run_settings import GOES_ON
 from tests.support.runs import Run, Shell, end_session, events, parameters
 from tests.support.sampling import sampled
 
@@ -269,7 +270,7 @@ def test_every_kind_has_a_case(host):
 @pytest.mark.processes
 def test_killed_device_returns_to_its_gpu(hold, start):
     hold.after(3)
-    run = start(f"{VECTORS} devices=3 rounds=30 runtime.checkpoint_every=2 training.momentum=0.5")
+    run = start(f"{VECTORS} devices=3 rounds=30 runtime.checkpoint_every=2 training.momentum=0.5 {GOES_ON}")
     os.kill(run.wait_for_round(3)[1], signal.SIGKILL)
     run.wait_until(lambda: run.events("returned"))
     hold.release()

@@ -149,7 +149,7 @@ def test_devices_killed_before_their_coordinator(hold, hearsay, shell, small, wh
     end_session(third.process)
     code, _, stderr = shell("resume", run.out, "--no-figure")
     assert code == 0, stderr
-    assert [event["rounds"] for event in run.events("died")] == [6] * 4 + [5] * 4
+    assert [event["rounds"] for event in run.events("died")] == [6, 5]  # the first death ends an attempt
     assert [event["round"] for event in run.events("resumed")] == [5, 5, 10]
     assert_same_results(run, whole_run(*COMMON))
 
@@ -164,13 +164,11 @@ def test_devices_killed_after_a_takeover(hold, hearsay, small, whole_run):
     hold.after(10)
     second = hearsay(small, *COMMON, options=("--resume",))
     second.wait_for_round(10)
-    second.process.send_signal(signal.SIGSTOP)  # or the first dead device might return to a living one
     end_session(run.process)
     hold.release()
-    second.process.send_signal(signal.SIGCONT)
     code, _, stderr = second.finish()
     assert code == 0, stderr
-    assert len(run.events("died")) == 4
+    assert len(run.events("died")) == 1
     assert_same_results(run, whole_run(*COMMON))
 
 

@@ -80,7 +80,7 @@ def test_all_devices_start_again(hearsay, small):
     run = hearsay(small, *settings, options=("--compare", "faultless"))
     code, _, stderr = run.finish()
     assert code == 0, stderr
-    assert "all devices start again from their checkpoints" in stderr
+    assert "all devices start again from round " in stderr
     [resumed] = run.events("resumed")
     assert 0 < resumed["round"] <= 10
     found, expected = run.parameters(), parameters(run.out / "compare/faultless")

@@ -16,7 +16,7 @@ import pytest
 from coordinator.control.interrupt import AGAIN_WALL_S
 from protocol.wire.messages.from_device import Stages
 from tests.support.preloaded import HEARSAY, WARM_UP
-from tests.support.run_settings import ARQ, LONG, PACED, same
+from tests.support.run_settings import ARQ, GOES_ON, LONG, PACED, same
 from tests.support.runs import (
     ACK_AIR_S,
     COMPUTE_AIR_S,
@@ -433,7 +433,7 @@ def test_devices_finish_without_coordinator(hold, hearsay, shell, small, whole_r
 
 def test_killed_device(hold, hearsay, small):
     hold.after(3)
-    run = hearsay(small, "rounds=8", "graph.kind=complete", "runtime.restarts=0")
+    run = hearsay(small, "rounds=8", "graph.kind=complete", "runtime.restarts=0", GOES_ON)
     pids = run.wait_for_round(3)
     os.kill(pids[2], signal.SIGKILL)
     hold.release()
@@ -448,6 +448,7 @@ def test_killed_device(hold, hearsay, small):
     assert died["device"] == 2
     assert died["reason"] == "killed by SIGKILL"
     assert died["rounds"] < 8
+    assert len(summary["accidents"]) == 1
 
 
 def test_all_devices_killed(hearsay, small):
@@ -461,7 +462,7 @@ def test_all_devices_killed(hearsay, small):
 
 
 def test_hung_device_costs_one_deadline(simulated):
-    settings = ("graph.kind=complete", "runtime.liveness_wall_s=2", "runtime.restarts=0")
+    settings = ("graph.kind=complete", "runtime.liveness_wall_s=2", "runtime.restarts=0", GOES_ON)
     run = simulated("rounds=25", *settings, faults=[during(3, "pause", 1)])
     assert run.summary["devices_lost"] == [1]
     others = [r for r in run.events("report") if r["device"] != 1]
@@ -506,7 +507,7 @@ def test_missing_coordinator_is_reported(node):
 def test_suspended_device_catches_up(simulated):
     """It is back after the others have gone on without it, and before it counts as lost."""
     pause = during(2, "pause", 1, lasts_s=10.5)
-    run = simulated("rounds=18", "graph.kind=complete", "runtime.liveness_wall_s=6", faults=[pause])
+    run = simulated("rounds=18", "graph.kind=complete", "runtime.liveness_wall_s=6", GOES_ON, faults=[pause])
     without_it = [r["round"] for r in run.events("report") if r["device"] != 1 and _unheard(r, "1")]
     assert len(without_it) > 15
     assert max(without_it) - min(without_it) > 5
@@ -543,7 +544,7 @@ def test_run_suspended_past_deadlines(hold, hearsay, small, whole_run, who):
 
 def test_terminated_device_leaves_at_once(hold, hearsay, small):
     hold.after(3)
-    run = hearsay(small, "rounds=8", "graph.kind=complete")
+    run = hearsay(small, "rounds=8", "graph.kind=complete", GOES_ON)
     pids = run.wait_for_round(3)
     os.kill(pids[2], signal.SIGTERM)
     hold.release()

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.simulation.plan import Fault
+from tests.support.run_settings import GOES_ON
 
 JOULES = 0.25
 ADAPTIVE = (
@@ -33,7 +34,7 @@ def test_a_run_says_if_most_of_its_budget_is_unspent(simulated, settings):
 @pytest.mark.parametrize("killed_in", [None, 2, 7])
 def test_chosen_rounds_end_the_run_for_all(simulated, killed_in):
     faults = () if killed_in is None else (Fault("kill", 1, round=killed_in),)
-    run = simulated(*ADAPTIVE, "training.step_rule=fitted", "rounds=500", faults=faults)
+    run = simulated(*ADAPTIVE, "training.step_rule=fitted", "rounds=500", GOES_ON, faults=faults)
     summary = SimpleNamespace(**run.summary)
     assert (summary.valid, summary.how) == (True, "finished")
     assert summary.devices_left == summary.devices_lost == []

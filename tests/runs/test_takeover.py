@@ -24,7 +24,7 @@ from protocol.wire.file_transfer import DEVICE_ID_BYTES
 from protocol.wire.messages.from_coordinator import DeviceDied, DeviceReturned, Schedule, Start, Stop
 from protocol.wire.messages.from_device import Gains, Hello, Rejoin
 from tests.support.builders import make_ready, make_report
-from tests.support.run_settings import LONG, PACED
+from tests.support.run_settings import GOES_ON, LONG, PACED
 from tests.support.runs import RUN_WALL_S, alive, end_session, events, parameters, wait_until
 
 
@@ -141,7 +141,7 @@ def test_coordinator_dies_before_its_devices_begin(hold, hearsay, small, whole_r
 @pytest.mark.processes
 def test_coordinator_dies_after_its_last_device(hold, hearsay, small):
     """A device that is still ending holds its lock, so the run is taken over; it must not wait for any."""
-    settings = ("rounds=6", "runtime.checkpoint_every=3", "graph.kind=complete")
+    settings = ("rounds=6", "runtime.checkpoint_every=3", "graph.kind=complete", GOES_ON)
     hold.after(3)
     run = hearsay(small, *settings, before=dies_before("ended"))
     pids = run.wait_for_round(3)

@@ -16,6 +16,7 @@ from tests.support.runs import LISTEN, RUN_WALL_S, alive, node_arguments, sessio
 pytestmark = pytest.mark.processes
 
 GLOO = "transport.kind=gloo"
+ONCE = "runtime.restarts=0"
 
 
 def reports_of(run):
@@ -53,7 +54,7 @@ def test_killed_device_ends_run(hearsay, small, monkeypatch):
     # The coordinator may itself run under torchrun, but its devices must not use these variables.
     for name, value in {"RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "a", "MASTER_PORT": "1"}.items():
         monkeypatch.setenv(name, value)
-    run = hearsay(small, LONG, GLOO)
+    run = hearsay(small, LONG, GLOO, ONCE)
     pids = run.wait_for_round(3)
     os.kill(pids[2], signal.SIGKILL)
     code, stdout, stderr = run.finish()
@@ -65,7 +66,7 @@ def test_killed_device_ends_run(hearsay, small, monkeypatch):
 
 
 def test_hung_device_ends_run(hearsay, small):
-    run = hearsay(small, LONG, GLOO, "runtime.liveness_wall_s=3")
+    run = hearsay(small, LONG, GLOO, ONCE, "runtime.liveness_wall_s=3")
     pids = run.wait_for_round(3)
     os.kill(pids[1], signal.SIGSTOP)
     code, _, stderr = run.finish()
@@ -112,7 +113,7 @@ def test_slow_device_ends_run_but_is_not_dead(hearsay, small):
     """It is continued only after another process has ended, which on a busy host may take seconds."""
     module = "coordinator.control.membership.hang_detector"
     patient = f"import {module} as search; search.ANSWER_WALL_S = {2 * RUN_WALL_S}"
-    run = hearsay(small, LONG, GLOO, "runtime.liveness_wall_s=1.5", before=patient)
+    run = hearsay(small, LONG, GLOO, ONCE, "runtime.liveness_wall_s=1.5", before=patient)
     pids = run.wait_for_round(3)
     os.kill(pids[1], signal.SIGSTOP)
     wait_until(lambda: len(alive(pids)) < len(pids))  # the first device has given up

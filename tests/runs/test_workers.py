@@ -85,7 +85,7 @@ def test_rounds_of_a_device_include_the_turns_of_the_others(hearsay, small):
 def test_devices_of_a_killed_worker_return(hold, hearsay, small):
     """Devices 1 and 2 have no neighbour outside their worker."""
     hold.after(3)
-    run = hearsay(small, "devices=6", "graph.kind=ring", "rounds=30", IN_WORKERS(4))
+    run = hearsay(small, "devices=6", "graph.kind=ring", "rounds=30", IN_WORKERS(4), "runtime.clock=wall")
     os.kill(run.wait_for_round(3)[0], signal.SIGKILL)
     run.wait_until(lambda: len(run.events("returned")) == 4)
     hold.release()

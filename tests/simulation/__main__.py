@@ -8,6 +8,7 @@ import sys
 import traceback
 from time import process_time
 
+from tests.simulation.accidents import draw_accidents, simulate_accidents
 from tests.simulation.drawing import with_calls, with_service_fault
 from tests.simulation.interruptions import draw_interruption
 from tests.simulation.invariants import applied
@@ -24,6 +25,7 @@ def main(arguments=None):
     parser.add_argument("--impatient", action="store_true", help="use only servers that need not wait")
     parser.add_argument("--interruptions", action="store_true", help="stop all devices, or the server")
     parser.add_argument("--sleeping", action="store_true", help="use only sampled clients in workers")
+    parser.add_argument("--accidents", action="store_true", help="compare bits with undisturbed simulations")
     parser.add_argument("--stop", action="store_true", help="stop at the first failure")
     parser.add_argument("--verbose", action="store_true", help="print the transcript of each plan")
     args = parser.parse_args(arguments)
@@ -35,13 +37,14 @@ def main(arguments=None):
     for seed in range(args.first_seed, args.first_seed + args.plans):
         plan = draw_interruption(seed) if args.interruptions else draw(seed, is_impatient=args.impatient)
         plan = draw_sleeping(seed) if args.sleeping else plan
+        plan = draw_accidents(seed) if args.accidents else plan
         if plan.mode not in args.mode or (args.impatient and plan.mode == "standalone"):
             continue
         num_plans += 1
         plan = with_service_fault(plan) if args.service else plan
         plan = with_calls(plan) if args.calls else plan
         try:
-            with simulate(plan) as fleet:
+            with (simulate_accidents if args.accidents else simulate)(plan) as fleet:
                 if args.verbose:
                     print(f"{fleet.world.transcript}\n{plan}\nevent log: {fleet.digest()}")
         except Exception as error:  # noqa: BLE001  # the other plans still run
@@ -51,7 +54,7 @@ def main(arguments=None):
             print(f"seed {seed}: {traceback.format_exception_only(error)[0].splitlines()[0]}\n  {plan}")
             options = "--plans 1 --verbose" + " --service" * args.service + " --calls" * args.calls
             options += " --impatient" * args.impatient + " --interruptions" * args.interruptions
-            options += " --sleeping" * args.sleeping
+            options += " --sleeping" * args.sleeping + " --accidents" * args.accidents
             print(f"  replay: {parser.prog} --first-seed {seed} {options}")
             if args.stop:
                 break

@@ -67,7 +67,9 @@ def draw_coordinated(seed, mode, methods=METHODS):
     if mode == "sites" and len(devices) > 2 and not has_server and random.random() < 0.25:
         runtime["start_devices"] = len(devices) - 1
         faults.append(Fault("late", random.choice(devices), random.randrange(6)))
-    return Plan(mode, tuple(faults), settings | ({"runtime": runtime} if runtime else {}), step_s, seed)
+    settings |= {"runtime": runtime} if runtime else {}
+    goes_back = mode == "local" and random.random() < 0.3
+    return Plan(mode, tuple(faults), settings, step_s, seed, goes_back=goes_back)
 
 
 def with_impatient_server(plan):
@@ -112,6 +114,8 @@ def with_sleeping_clients(plan):
         "graph": {"kind": "star"},
         "resources": {"devices_per_process": random.choice((2, 3, 7))},
     }
+    if not plan.goes_back:  # a [[fault]] would keep the clients awake
+        sampled["runtime"] = {"clock": "wall"}
     return replace(plan, settings=merged(settings, sampled), step_s=plan.step_s / 2)
 
 

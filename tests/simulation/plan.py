@@ -17,6 +17,8 @@ SMALL = {
     "training": {"local_steps": 1, "evaluate_every": 0},
     "runtime": {"liveness_wall_s": LIVENESS_S, "join_wall_s": 40, "outage_wall_s": 10, "checkpoint_every": 4},
 }
+NO_EFFECT = {"kind": "mute", "devices": [0], "neighbours": [0], "round": 0}
+"""A `[[fault]]` that hits no frame. With it, a run on one host continues after the loss of a device."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +61,9 @@ class Plan:
     """For some devices: their own mean in place of `step_s`. They send heartbeats meanwhile."""
     is_interruption: bool = False
     """Whether the invariants of interruptions.py apply; they allow for no damaged files or full disks."""
+    goes_back: bool = False
+    """Whether a local run with the virtual clock stays a plain simulation, in which a loss takes all devices
+    back to their checkpoints. Otherwise it gets the fault NO_EFFECT, and recovers as sites do."""
 
     @property
     def has_scripts(self):
@@ -72,7 +77,11 @@ class Plan:
         return "kind" not in self.settings.get("codec", {}) and "policy" not in self.settings
 
     def experiment(self):
-        return parse(merged(SMALL, self.settings), source="the plan")
+        settings = merged(SMALL, self.settings)
+        is_simulation = self.mode == "local" and "clock" not in settings["runtime"]
+        if is_simulation and self.faults and not self.goes_back:
+            settings.setdefault("fault", [NO_EFFECT])
+        return parse(settings, source="the plan")
 
 
 def merged(settings, changes):

@@ -18,6 +18,8 @@ SAMPLED = {
     "resources": {"devices_per_process": 2},
     "runtime": {"checkpoint_every": 6, "liveness_wall_s": 30},
 }
+RETURNING = merged(SAMPLED, {"runtime": {"clock": "wall"}})
+"""With the virtual clock, all devices would go back to their checkpoints."""
 
 
 def missing(fleet):
@@ -52,7 +54,7 @@ def test_a_sleep_that_outlasts_the_timeout_loses_nothing(slow_s):
 
 
 def test_a_client_that_has_returned_is_awaited_in_its_next_turn():
-    settings = merged(SAMPLED, {"rounds": 18, "aggregation": {"participation": 0.25}})
+    settings = merged(RETURNING, {"rounds": 18, "aggregation": {"participation": 0.25}})
     with simulate(Plan("local", (Fault("kill", 7, 2),), settings)) as fleet:
         returned = fleet.truth.lives[8:]
         served = {one.round: one.links for one in fleet.events if one.kind == "report" and one.device == 0}
@@ -72,7 +74,7 @@ def test_a_client_that_has_returned_is_heard_before_its_next_turn(monkeypatch):
         return feed(inbox, frame)
 
     monkeypatch.setattr(SyncInbox, "feed", watched)
-    with simulate(Plan("local", (Fault("kill", 7, 2),), SAMPLED)) as fleet:
+    with simulate(Plan("local", (Fault("kill", 7, 2),), RETURNING)) as fleet:
         uplinks = (one for one in headers if one.sender and one.kind is Kind.PARAMETERS)
         senders = {one.sender for one in uplinks if is_idle(fleet.experiment, one.sender, one.round)}
         assert set() < senders <= {6, 7}
@@ -91,7 +93,7 @@ def test_sleepers_wait_for_a_slow_device_that_is_rounds_ahead():
 def test_sleeping_clients_leave_after_the_grace_time():
     runtime = {"coordinator_grace_s": 6, "checkpoint_every": 100}
     settings = merged(SAMPLED, {"runtime": runtime})
-    plan = Plan("local", (Fault("kill", COORDINATOR, 1, lasts_s=60),), settings, step_s=2)
+    plan = Plan("local", (Fault("kill", COORDINATOR, 1, lasts_s=60),), settings, step_s=2, goes_back=True)
     with Local.run(plan) as fleet:
         [(killed_s, _)] = fleet.applied
         assert all(6 <= life.ended_s - killed_s < 6 + 3 + 2 * 2 for life in fleet.truth.lives[:8])

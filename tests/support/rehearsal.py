@@ -150,6 +150,9 @@ class _Line(Control):
     def send_last(self, message):
         self.send(message)
 
+    def say_given_up(self, devices):
+        pass
+
     def say_working(self, working):
         """Say nothing: work takes no simulated time."""
 

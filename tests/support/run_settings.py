@@ -3,6 +3,8 @@
 LONG = "rounds=1000000"
 PACED = 'fault=[{kind="slow",devices=[0,1,2,3],round=0,rounds=1000000,wall_s=0.05}]'
 """Keeps a long run from taking all cores while a test waits for a timeout."""
+GOES_ON = 'fault=[{kind="mute",devices=[0],neighbours=[0],round=0}]'
+"""Hits no frame. With a fault, a run continues after the loss of a device, instead of going back."""
 
 
 def same(first, second):

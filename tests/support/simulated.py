@@ -27,7 +27,7 @@ def run_simulated(file, settings, faults, out):
         def experiment(self):
             return load(file, settings)
 
-    with _Untraced.run(FromFile("local", tuple(faults))) as fleet:
+    with Untraced.run(FromFile("local", tuple(faults))) as fleet:
         no_process_crashes(fleet)
         assert len(fleet.applied) == len(faults)
         *earlier, last = fleet.coordinators
@@ -36,7 +36,7 @@ def run_simulated(file, settings, faults, out):
     return WholeRun(json.loads((out / "summary.json").read_text()), last.output, out)
 
 
-class _Untraced(Local):
+class Untraced(Local):
     """Its models have no tracers, so its results are those of real processes, bit for bit."""
 
     def __init__(self, plan):

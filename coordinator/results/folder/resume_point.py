@@ -166,7 +166,7 @@ class _Logged:
             case Joined():  # corrections are reset, as after a death
                 rounds = min(self.living, default=0)
                 self.troubles.append(_Trouble(rounds, death=rounds))
-            case Died():
+            case Died(is_undone=False):
                 self.troubles.append(_Trouble(min([event.rounds, *self.living]), death=event.rounds))
                 self.died.add(event.device)
             case Resumed():

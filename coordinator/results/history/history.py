@@ -55,6 +55,8 @@ class History(Attendance):
     def __init__(self, events: Iterable[Event]) -> None:
         super().__init__()
         self.events = events
+        self.deaths: list[Died] = []
+        """All deaths, also those of devices that have returned."""
         self.longest_absences: dict[int, tuple[Died, int]] = {}
         """Of each device that has returned: the death before its longest absence, and the round of return."""
         self.data_warnings: list[str] = []
@@ -142,8 +144,10 @@ class History(Attendance):
             case Scheduled():
                 self.aggregations.add(event.aggregation)
                 self.influence.add_schedule(event)
-            case Died() if event.fault is not None:
-                self.devices[event.device].faults.add(event.fault)
+            case Died():
+                self.deaths.append(event)
+                if event.fault is not None:
+                    self.devices[event.device].faults.add(event.fault)
             case Resumed():
                 self.incarnations.clear()
                 self.pids = list(event.pids)

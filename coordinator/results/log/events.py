@@ -213,6 +213,8 @@ class Died(Message):
     """Host seconds since the start."""
     fault: NonNegativeInt | None = None
     """Index of the planned `kill` that was due; the device itself cannot report that."""
+    is_undone: bool = False
+    """Whether the run ended at once, to go back to its checkpoints: no logged round has seen this loss."""
 
 
 class Returned(Message):

@@ -68,6 +68,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Why the results are not valid; empty for a valid run."""
     warnings: tuple[str, ...] = ()
     """What may be wrong with data or settings, though the run is valid."""
+    accidents: tuple[str, ...] = ()
+    """Unplanned losses of devices that may have changed the results; `warnings` has these lines, too."""
     graph_repair: str = ""
     """How the graph was connected, if the seed drew a disconnected one; `warnings` has this line, too."""
     reach: Reach | None = None

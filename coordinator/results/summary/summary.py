@@ -14,6 +14,7 @@ from coordinator.results.history.history import LOSS, History
 from coordinator.results.history.means import mean_over_devices, with_pooled
 from coordinator.results.history.real_traffic import real_traffic
 from coordinator.results.log.totals import total_bytes
+from coordinator.results.summary.accidents import accident_warnings
 from coordinator.results.summary.choices import run_choices
 from coordinator.results.summary.fields import SimulatedCosts, SummaryFields
 from coordinator.results.summary.majority import majority_baseline
@@ -97,6 +98,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
     rounds = min((run.ended.rounds[device] for device in run.stayed), default=0)
     of_mean = _mean_model_metrics(run, rounds)
     verdicts = {device: one.verdict for device, one in sorted(run.validated.items()) if one.verdict}
+    accidents = accident_warnings(run, experiment)
     return Summary(
         run_id=run.started.run_id,
         run_dir=str(run_dir),
@@ -109,7 +111,9 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
             *run.device_warnings.lines(),
             *late_warnings(run, experiment),
             *spent_budgets(spent, experiment),
+            *accidents,
         ),
+        accidents=accidents,
         graph_repair=run.started.graph_repair,
         reach=reach_of(run, experiment),
         choices=run_choices(run, experiment),

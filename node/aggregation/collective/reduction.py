@@ -183,9 +183,9 @@ class Reducer:
                 heard_s, quiet_s = dict.fromkeys(heard_s, now_s), now_s
             elif now_s > quiet_s + runtime.liveness_wall_s / 2:
                 quiet_s, earliest_s = now_s, now_s - PATIENCE * runtime.liveness_wall_s
-                peers.unheard |= {
-                    n for n in heard_s if heard_s[n] < earliest_s or n in self._control.finished
-                }
+                if silent := {n for n in heard_s if heard_s[n] < earliest_s} - peers.unheard:
+                    self._control.say_given_up(silent)
+                peers.unheard |= silent | {n for n in heard_s if n in self._control.finished}
                 self._repeat()
         peers.settle()
         return outcome

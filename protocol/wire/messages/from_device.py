@@ -372,6 +372,8 @@ class Waiting(Message):
     kind: Literal["waiting"] = "waiting"
     is_cut_off: bool = False
     """Whether a site sends this unasked, while it waits for lost neighbours."""
+    given_up: tuple[NonNegativeInt, ...] | None = None
+    """Sent unasked after a timeout: the neighbours that the device goes on without; empty for a schedule."""
 
 
 class Rejoin(Message):

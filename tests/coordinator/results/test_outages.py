@@ -112,9 +112,10 @@ def with_return(cause, back):
 
 @pytest.mark.parametrize("cause", ["silent", "disconnected", "restarted"])
 def test_long_absence_is_a_warning_also_after_a_return(cause):
-    [warning] = summary_of(with_return(cause, 30)).warnings
+    warning, _accident = summary_of(with_return(cause, 30)).warnings
     assert "cut off from all neighbours: device 2 after round 3 until round 30 (or its" in warning
-    assert not summary_of(with_return(cause, 7)).warnings
+    short = summary_of(with_return(cause, 7))
+    assert short.warnings == short.accidents != ()
 
 
 def test_progress_never_runs_backwards():
