@@ -54,12 +54,19 @@ def _unscaled(column: ColumnCounts, data: Data) -> ColumnCounts:
     return ColumnCounts(name=column.name, kind="numbers", num_filled=1)
 
 
-def unscaled_warnings(columns: Sequence[ColumnCounts], data: Data) -> tuple[str, ...]:
-    """Return a warning of vectors whose raw numbers would use up the clip norm of a private step."""
-    filled = (one for one in columns if one.kind == "numbers" and one.num_filled and _is_vector(one, data))
-    large = dict.fromkeys(list_name(one.name) for one in filled if root_mean_square(one) > LARGE_NUMBER)
+def unscaled_warnings(summary: DataSummary, data: Data) -> tuple[str, ...]:
+    """Return a warning of vectors and labels whose raw numbers would use up the clip norm of a step."""
+    vectors = [one for one in summary.columns if one.kind == "numbers" and _is_vector(one, data)]
+    large = [
+        list_name(one.name) for one in vectors if one.num_filled and root_mean_square(one) > LARGE_NUMBER
+    ]
+    sizes = (one.mean**2 + one.squares / summary.num_train for one in summary.label_moments)
+    if any(size > LARGE_NUMBER**2 for size in sizes):
+        large.insert(0, "the labels")
     remedy = "which slows private training; scale them by public constants, to about 1"
-    return (f"numbers far above 1 are not standardised in {listed(large)}, {remedy}",) if large else ()
+    return (
+        (f"numbers far above 1 are not scaled in {listed(dict.fromkeys(large))}, {remedy}",) if large else ()
+    )
 
 
 def agreed_schema(

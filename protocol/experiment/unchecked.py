@@ -154,20 +154,13 @@ class UncheckedExperiment(Section):
         """Whether model and loss use the mean and the standard deviation of the labels."""
         is_asked = self.model.kind == "mlp" and self.model.scale_labels and self.data.kind == "table"
         can_scale = self.model.kind == "tabular" or is_asked
-        is_known = self.has_given_schema or not self.hides_statistics
-        return can_scale and is_known and self.task.kind == "regression" and self.data.standardise
+        return can_scale and self.task.kind == "regression" and self.data.standardise
 
     @property
     def hides_statistics(self) -> bool:
         """Whether only numbers of rows, shapes and class names leave a device, as an epsilon requires."""
         privacy = self.privacy
         return privacy.is_on and privacy.secret and privacy.statistics == "local" and self.data.is_users
-
-    @property
-    def has_given_schema(self) -> bool:
-        """Whether a dictionary or an earlier run determines the encoding, instead of the devices' rows."""
-        has_columns = self.data.kind == "table" or self.data.has_encoder
-        return bool(self.data.schema_from or (self.model.start_from and has_columns)) or self.is_evaluation
 
     @property
     def caps_loss(self) -> bool:

@@ -100,6 +100,21 @@ def test_private_sites_send_the_same_for_other_values(hospitals):
     assert run("first", 1, 50) == run("second", 100, 20)
 
 
+@pytest.mark.parametrize("model", ["mlp", "tabular"])
+def test_private_regression_leaves_its_labels_unscaled(hospitals, model):
+    for site, home in enumerate(hospitals.homes):
+        x = np.random.default_rng(site).normal(size=(100, 3))
+        np.savez(home / f"site-{site}.npz", x=x, y=500 + x[:, 0])
+    settings = {"task": {"kind": "regression"}, "model": {"kind": model, "hidden": [4]}}
+    fleet = hospitals.run(
+        data={"file": "site-{device}.npz", "label": "", "ignore": []}, **settings, **PRIVATE
+    )
+    assert fleet.exit_codes == [0, 0]
+    schema = read_data(fleet.folder).encoding
+    assert (schema.label_scaling, schema.labels.offsets, schema.warnings) == ((), (), ())
+    assert "not scaled in the labels" in fleet.output(0)
+
+
 def test_hash_of_a_private_site_confirms_no_guess(hospitals):
     fields = [
         {"name": "age", "type": "number", "constraints": {"minimum": 0, "maximum": 120}},

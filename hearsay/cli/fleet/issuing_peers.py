@@ -69,7 +69,8 @@ def invite_peers(
     relay_url = dialable(relay, "--relay") if relay else None
     addresses = _parse_peers(peers, experiment.devices)
     _check_addresses(experiment, addresses, relay_url)
-    carried = _Carried(
+    # The schema replaces its file, without which a private experiment would not pass its checks.
+    carried = _Carried.model_construct(
         experiment=with_values(experiment, {"data.schema_from": ""}), encoding=_find_schema(experiment)
     )
     content, run_id = json.loads(carried.model_dump_json()), f"{experiment.name}-{secrets.token_hex(4)}"

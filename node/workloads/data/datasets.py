@@ -310,9 +310,6 @@ def open_data(
     with _opening:
         found, rows, summary = _open_as_possible(request, experiment)
     summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
-    if experiment.hides_statistics and not experiment.has_given_schema:
-        warnings = (*summary.warnings, *unscaled_warnings(summary.columns, experiment.data))
-        summary = summary.model_copy(update={"warnings": warnings})
     if summary.is_local and device not in learners(experiment):
         unused = f"device {device} uses its data only for testing, since aggregation.server_trains = false"
         if experiment.aggregation.num_relays:
@@ -324,6 +321,9 @@ def open_data(
     elif experiment.task.balances_decisions or (summary.is_local and experiment.task.balances_classes):
         sizes = class_sizes(found.samples, rows.train, summary.labels)
         summary = summary.model_copy(update={"train_classes": sizes})
+    if experiment.hides_statistics and not isinstance(experiment.data, DeclaredData):
+        warnings = (*summary.warnings, *unscaled_warnings(summary, experiment.data))
+        summary = summary.model_copy(update={"warnings": warnings})
     return DeviceData(experiment, device, found, rows, summary)
 
 

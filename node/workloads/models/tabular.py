@@ -145,6 +145,6 @@ def _output_scaling(experiment: Experiment, schema: Schema) -> list[tuple[float,
     """Return centres towards which weight decay may pull the outputs without a bias, and the scales."""
     if experiment.task.balances_decisions and schema.class_shares:
         return [(log(share), 1.0) for share in schema.class_shares]
-    if not experiment.scales_labels:
+    if not experiment.scales_labels or (experiment.hides_statistics and not schema.label_scaling):
         return [(0.0, 1.0)] * schema.labels.num_outputs
     return label_scaling(experiment, schema)

@@ -12,7 +12,9 @@ _SIMULATION = "for a simulation without a guarantee, set privacy.secret = false"
 def check_private_data(experiment: UncheckedExperiment) -> Iterator[str]:
     """Yield a message for each setting that needs statistics which a private run keeps on the devices."""
     data = experiment.data
-    if not experiment.hides_statistics or experiment.has_given_schema:
+    has_earlier_columns = experiment.model.start_from and (data.kind == "table" or data.has_encoder)
+    has_schema = data.schema_from or has_earlier_columns or experiment.is_evaluation
+    if has_schema or not experiment.hides_statistics:
         return
     if data.kind == "table" and not (data.is_array or data.has_encoder or experiment.model.is_pretrained):
         yield needs_dictionary(experiment, "a table")

@@ -174,7 +174,7 @@ def test_array_is_not_scaled_by_its_rows(tmp_path):
     assert 0 < sensitivity(secret=True) <= BOUND < sensitivity(secret=False)
     assert not opened(arrays(0, secret=True))[1].warnings
     [warning] = opened(arrays(5000, secret=True))[1].warnings
-    assert warning.startswith("numbers far above 1 are not standardised in column 1,")
+    assert warning.startswith("numbers far above 1 are not scaled in column 1,")
 
 
 def test_run_that_began_with_statistics_keeps_them(tmp_path):
