@@ -149,6 +149,9 @@ class Told:
     def __init__(self, *news):
         self._news = list(news)
 
+    def say_given_up(self, devices):
+        pass
+
     def news(self):
         news, self._news = self._news, []
         for said in news:

@@ -64,6 +64,9 @@ class FakeControl:
         self._dead = dead
         self._told = set()
 
+    def say_given_up(self, devices):
+        pass
+
     def news(self):
         new = sorted(self._dead - self._told)
         self._told.update(new)

@@ -571,6 +571,9 @@ class ToldLater:
     def __init__(self, ether, wall_s, *news):
         self._ether, self._wall_s, self._told = ether, wall_s, Told(*news)
 
+    def say_given_up(self, devices):
+        pass
+
     def news(self):
         return self._told.news() if self._ether.wall_s >= self._wall_s else []
 
