@@ -1,6 +1,7 @@
 """Keeps the categories, classes and means of few rows at a site."""
 
 from node.workloads.data.datasets import DeviceData
+from protocol.data.columns import ColumnCounts
 from protocol.data.labels import IGNORED, ClassSizes, LabelCounts
 from protocol.data.schema import DataSummary, Schema
 from protocol.data.spelling import listed, value_key
@@ -32,7 +33,7 @@ def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int)
     require_enough_rows(summary, min_count)
     if evaluates_mean(experiment) and summary.num_test < min_count:
         raise refusal("min_count", f'training.evaluate = "mean" would score fewer than {min_count} rows')
-    columns = tuple(column.without_rare(min_count) for column in summary.columns)
+    columns = tuple(_without_rare_values(column, min_count) for column in summary.columns)
     withheld = [new.name for old, new in zip(summary.columns, columns, strict=True) if new is not old]
     labels = summary.labels
     train_classes = _rounded(summary.train_classes, min_count)
@@ -44,6 +45,20 @@ def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int)
         notes += (f"values of fewer than {min_count} rows stay at their site: {listed(withheld)}",)
     changes = {"columns": columns, "labels": labels, "train_classes": train_classes, "notes": notes}
     return summary.model_copy(update=changes)
+
+
+def _without_rare_values(column: ColumnCounts, min_count: int) -> ColumnCounts:
+    """Return the counts that may leave; the same object if nothing is rare.
+
+    A few withheld cells count for the largest category, or a column of yes and no would reveal them.
+    """
+    column = column.without_rare(min_count)
+    sizes = dict(column.categories)
+    num_withheld = column.num_filled - sum(sizes.values())
+    if not (sizes and 0 < num_withheld < min_count):
+        return column
+    sizes[max(sizes, key=sizes.__getitem__)] += num_withheld
+    return column.model_copy(update={"categories": tuple(sizes.items())})
 
 
 def _without_rare_classes(labels: LabelCounts, num_named: int, min_count: int) -> LabelCounts:

@@ -47,6 +47,7 @@ def test_no_value_of_a_single_row_leaves(hospitals, policy):
     assert fleet.exit_codes == [0, 0]
     columns = {column["name"]: column for column in summary_of(fleet, 0)["columns"]}
     assert [text for text, _ in columns["ward"]["categories"]] == ["north", "south"]
+    assert sum(size for _, size in columns["ward"]["categories"]) == columns["ward"]["num_filled"]
     assert [columns[name].get("total", 0) for name in ("test", "dose")] == [0, 0]
     assert not re.search(b"MarkRare|48213", b"".join(fleet.sent[0]))
     used = [column.name for column in read_data(fleet.folder).encoding.columns if column.num_features]
