@@ -138,3 +138,11 @@ def test_signal_precedes_later_messages(tmp_path, monkeypatch):
         monkeypatch.setattr(server, "_receive", lambda peer, _: stopped.append((peer, roster.stopped)))
         server._listen([], interrupt)
     assert stopped == [(b"first", False), (b"second", True)]
+
+
+def test_the_backlog_holds_both_connections_of_each_device():
+    with (
+        zmq.Context() as context,
+        control_socket(context, "tcp://127.0.0.1:*", num_devices=500) as (socket, _),
+    ):
+        assert socket.get(zmq.BACKLOG) >= 1000
