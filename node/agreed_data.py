@@ -90,7 +90,7 @@ def has_own_test(summary: DataSummary) -> bool:
 def _check_schema(session: Session[Supervisor], data: DeviceData, schema: Schema) -> None:
     if session.place.policy:
         check_schema(session.place.policy, data, schema)
-    require_known_classes(data, schema, session.gate.min_count)
+    require_known_classes(data.summary, schema, data.experiment, session.gate.min_count)
 
 
 def _warn_of_unknown_class_sizes(experiment: Experiment, schema: Schema) -> None:

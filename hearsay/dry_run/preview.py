@@ -118,7 +118,7 @@ class Preview:
         if self.policy and welcome.start_schema:
             check_schema(self.policy, self.data, welcome.start_schema)
         if welcome.start_schema:
-            require_known_classes(self.data, welcome.start_schema, self.min_count)
+            require_known_classes(self.data.summary, welcome.start_schema, experiment, self.min_count)
         if not self.has_coordinator:
             require_enough_rows(self.data.summary, self.min_count)
             return

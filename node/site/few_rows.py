@@ -1,6 +1,5 @@
 """Keeps the categories, classes and means of few rows at a site."""
 
-from node.workloads.data.datasets import DeviceData
 from protocol.data.columns import ColumnCounts
 from protocol.data.labels import IGNORED, ClassSizes, LabelCounts
 from protocol.data.schema import DataSummary, Schema
@@ -90,15 +89,17 @@ def require_enough_rows(summary: DataSummary, min_count: int) -> None:
         raise refusal("min_count", f"the site has fewer than {min_count} training rows")
 
 
-def require_known_classes(data: DeviceData, schema: Schema, min_count: int) -> None:
+def require_known_classes(
+    summary: DataSummary, schema: Schema, experiment: Experiment, min_count: int
+) -> None:
     """Raise PolicyRefusal if the schema lacks a class that the site has withheld."""
     code = schema.labels
-    if code.kind != "classes" or not data.summary.is_local:
+    if code.kind != "classes" or not summary.is_local:
         return
     known = {value_key(one, match_case=code.match_case) for one in code.classes or range(code.num_outputs)}
-    rare = [label for label, size in data.summary.labels.values if size < min_count and label != IGNORED]
+    rare = [label for label, size in summary.labels.values if size < min_count and label != IGNORED]
     if lacking := [one for one in rare if value_key(one, match_case=code.match_case) not in known]:
-        has_function = is_custom(data.experiment.data.kind)
+        has_function = is_custom(experiment.data.kind)
         place = "the attribute `classes` of the data set" if has_function else "data.classes"
         reason = f"a class of fewer than {min_count} rows is unknown; list all in {place}"
         raise refusal("min_count", reason, f"or remove the rows of {listed(map(str, lacking))}")
