@@ -207,7 +207,6 @@ class Recorder:
         device, rounds = member.device, member.rounds
         may_be_kill = loss.cause in KILLED or (ran_elsewhere and loss.cause in ("silent", "hung"))
         kill = find_planned_kill(self._roster.experiment, device, rounds) if may_be_kill else None
-        is_undone = self._roster.is_repeatable and bool(self._roster.failure)
         self.note(
             Died(
                 device=device,
@@ -216,10 +215,10 @@ class Recorder:
                 cause=loss.cause,
                 wall_s=self._wall_s,
                 fault=kill,
-                is_undone=is_undone,
+                is_undone=self._roster.is_repeatable,
             )
         )
-        if not is_undone:  # or rounds would count as complete without it
+        if not (self._roster.is_repeatable and self._roster.failure):  # or rounds would count without it
             self._forget(device)
 
     def returned(self, member: Member) -> None:

@@ -207,7 +207,8 @@ class Server:
                     if has_script:
                         has_joined = self._roster.members.find(device) is not None
                         raise early_end(device, how, processes.logs, has_joined=has_joined)
-                    kind = DevicesLost if self._roster.is_repeatable and how.cause == "killed" else RunError
+                    is_accident = how.cause == "killed" or self._folder.is_rewinding  # it has started before
+                    kind = DevicesLost if self._roster.is_repeatable and is_accident else RunError
                     raise kind(f"a device's process ended before the start ({how}); see {processes.logs}")
                 self._lose(device, how)
                 if self._roster.can_return(device) and self._roster.of(device).state is not State.DISMISSED:

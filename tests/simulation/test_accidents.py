@@ -2,17 +2,20 @@
 
 import signal
 from dataclasses import replace
+from itertools import count
 
 import pytest
 
 from coordinator.results.log.event_log import read_events
 from node.aggregation.exchange_loop import ExchangeLoop
+from tests.simulation import coordinated
 from tests.simulation.accidents import AccidentPlan, draw_accidents, simulate_accidents
 from tests.simulation.coordinated import Local
 from tests.simulation.kernel import running
 from tests.simulation.plan import COORDINATOR, Fault, Plan
 from tests.simulation.runner import simulate
-from tests.support.accidents import EXPERIMENTS
+from tests.support.accidents import EXPERIMENTS, differences, results
+from tests.support.simulated import Untraced
 
 AGAIN = "all devices start again from round "
 
@@ -102,6 +105,37 @@ def test_a_signal_that_reaches_the_coordinator_last_stops_the_run_with_results()
         assert (coordinator.exit_code, restarts(coordinator)) == (128 + signal.SIGTERM, [])
         assert (fleet.summary.how, fleet.summary.devices_lost, fleet.summary.rounds) == ("stopped", (), 6)
         assert len(list(fleet.folder.glob("device-*.safetensors"))) == 3
+
+
+@pytest.mark.parametrize("is_for_all", [False, True])
+def test_a_signal_while_devices_load_again(monkeypatch, is_for_all):
+    run_node, loads = coordinated.run_node, count(1)
+
+    def run_or_end(arguments):
+        if next(loads) == 4:
+            running.thread.process.signal(signal.SIGTERM)
+        running.thread.compute(0.5)
+        return run_node(arguments)
+
+    monkeypatch.setattr(coordinated, "run_node", run_or_end)
+    faults = [Fault("kill", 1, 6, delay_s=0.2)] + [
+        Fault("terminate", COORDINATOR, 6, delay_s=1.7)
+    ] * is_for_all
+    with Local.run(Plan("local", tuple(faults), goes_back=True)) as fleet:
+        [coordinator] = fleet.coordinators
+        assert restarts(coordinator) == [4, 4]
+        expected = (128 + signal.SIGTERM, 6) if is_for_all else (0, 10)
+        assert (coordinator.exit_code, fleet.summary.rounds) == expected
+
+
+def test_a_device_that_dies_during_a_stop_changes_no_result_of_the_resumed_run():
+    faults = Fault("kill", 1, 13, delay_s=0.2), Fault("terminate", COORDINATOR, 13, lasts_s=5, delay_s=0.7)
+    plan = AccidentPlan("local", faults, name="synchronous gossip", overrides=("runtime.checkpoint_every=1",))
+    with Untraced.run(replace(plan, faults=())) as fleet:
+        expected = results(fleet.folder)
+    with Untraced.run(plan) as fleet:
+        assert [one.exit_code for one in fleet.coordinators] == [128 + signal.SIGTERM, 0]
+        assert differences(results(fleet.folder), expected) == []
 
 
 @pytest.mark.parametrize(

@@ -214,7 +214,7 @@ class Died(Message):
     fault: NonNegativeInt | None = None
     """Index of the planned `kill` that was due; the device itself cannot report that."""
     is_undone: bool = False
-    """Whether the run ended at once, to go back to its checkpoints: no logged round has seen this loss."""
+    """Whether the run ends at once, and continues only from checkpoints that have not seen this loss."""
 
 
 class Returned(Message):
