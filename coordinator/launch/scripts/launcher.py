@@ -33,10 +33,6 @@ from protocol.host.system import raise_descriptor_limit
 
 OUTPUTS = "outputs"
 """In the run folder: a folder for the files of each copy."""
-RUNS_AGAIN = (
-    "the script runs once for each run, and overwrites the files that it has saved before; save them in "
-    "$HEARSAY_OUT, which is a new folder for each run and device"
-)
 _OF_OUTER_JOB = ("RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "HEARSAY_KEY")
 """Variables that were set for the process that starts the run, not for its devices."""
 
@@ -51,8 +47,8 @@ class ScriptLauncher:
     terminal: Callable[[], TextIO] | None = None
     """Returns the stream for the output of device 0; None: it stays in its log file."""
     share: HostShare = WHOLE_HOST
-    is_of_sweep: bool = False
-    """Whether the run is one of several, each of which needs a working folder of its own."""
+    is_one_of_many: bool = False
+    """Whether the run belongs to a sweep or a benchmark, and so needs a working folder of its own."""
     reserved: Path | None = None
     """The folder of a run that follows its baselines."""
     _failures: list[str] = field(default_factory=list)
@@ -98,7 +94,7 @@ class ScriptLauncher:
             name: value for name, value in restored(dict(os.environ)).items() if name not in _OF_OUTER_JOB
         }
         run_dir = logs.parent.absolute()
-        is_apart = self.is_of_sweep or _is_baseline(run_dir)
+        is_apart = self.is_one_of_many or _is_baseline(run_dir)
         with (
             key_file(key) if key else nullcontext() as file,
             apart_from_other_runs(self.script, run_dir) if is_apart else nullcontext(self.script) as script,

@@ -1,4 +1,4 @@
-"""A working folder of its own for a baseline or a point of a sweep, so that runs share no saved files.
+"""A working folder of its own for a baseline, a point of a sweep or a benchmark: runs share no saved files.
 
 It mirrors the user's folder. Files that a script may replace are copied, since it would write through a link.
 """

@@ -155,7 +155,6 @@ def latency(
     with report_errors(result_on_stdout=as_json):
         from coordinator.control.interrupt import Interrupt
         from coordinator.launch.launcher import ExternalLauncher, LocalLauncher
-        from coordinator.launch.scripts.launcher import RUNS_AGAIN
         from coordinator.launch.scripts.user_script import UserScript
         from hearsay.cli.bench.answer import print_bench
         from hearsay.cli.bench.capacity import require_capacity
@@ -224,8 +223,6 @@ def latency(
                 require_capacity(request, interrupt, is_local=not listen)
                 require_containers(request, interrupt)
                 build_images(request, folder, interrupt)
-            if script:
-                note(f"note: {RUNS_AGAIN}")
             if listen and any(wanted.may_use_gpus for wanted in request.experiments.values()):
                 note(f"note: start devices on GPUs with {VARIABLE}=1, so that times include pending work")
             if num_runs > _MANY_RUNS and not quick:

@@ -66,7 +66,7 @@ def measure_script(
     Raises BadInput if the script ends earlier.
     """
     probe = Probe(wanted, num_rounds=WARMUP_ROUNDS + rounds)
-    launcher = ScriptLauncher(script)
+    launcher = ScriptLauncher(script, is_one_of_many=True)
     with run_folder(folder) as place, benchmarking():
         outcome = run(wanted, place, lambda: nullcontext(probe), _Stop(interrupt, probe), launcher)
         if interrupt.count and not probe.has_all_rounds:
@@ -104,8 +104,8 @@ def _require_all_rounds(outcome: Outcome, probe: Probe, rounds: int) -> None:
     """Raise BadInput if a script lacks measured rounds, and RunError if its times are not valid."""
     if probe.first_round:
         raise BadInput(
-            f"the script continues from a checkpoint, at round {probe.first_round}; keep checkpoints in "
-            "$HEARSAY_OUT, which is a new folder for each run"
+            f"the script continues from a checkpoint, at round {probe.first_round}; move it away, or keep "
+            "checkpoints in $HEARSAY_OUT, which is a new folder for each run"
         )
     end = probe.early_end
     if isinstance(end, Finished):

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from coordinator.control.interrupt import Interrupt
-from coordinator.launch.scripts.launcher import RUNS_AGAIN
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.log.events import Finished
 from hearsay.cli.bench.cases import Options, order
@@ -29,7 +28,7 @@ import itertools, json, pathlib, time, torch, hearsay
 
 model = torch.nn.Linear(4, 2)
 peer = hearsay.join(model)
-saved = pathlib.Path(__file__).with_name(f"saved-{peer.device}.pt")
+saved = pathlib.Path("SAVED_IN", f"saved-{peer.device}.pt")
 if saved.exists():
     peer.load_state_dict(torch.load(saved))
 began_s = []
@@ -107,7 +106,6 @@ def test_script_that_ends_early(arguments, exit_code, what, commands, tmp_path, 
         end_session(bench)
     assert bench.returncode == exit_code, stderr
     assert what in stderr.splitlines()[-1]
-    assert RUNS_AGAIN in stderr.splitlines()[0]
 
 
 def network(local_steps):
@@ -116,7 +114,7 @@ def network(local_steps):
 
 
 @pytest.mark.processes
-def test_stopped_script_has_time_to_save(tmp_path, monkeypatch):
+def test_stopped_script_has_time_to_save_and_replaces_no_file(tmp_path, monkeypatch):
     """After Ctrl-C, it would get no time at all with these limits."""
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     monkeypatch.setattr("coordinator.control.server.STOP_WALL_S", -1.0)
@@ -124,10 +122,13 @@ def test_stopped_script_has_time_to_save(tmp_path, monkeypatch):
     monkeypatch.setattr("coordinator.launch.scripts.script_processes.TERMINATE_WALL_S", 0.0)
     measured = RunMeasurement(make_measurement(0), 10, 40)  # the rounds of the fake script take no time
     monkeypatch.setattr("hearsay.cli.bench.measure._read", lambda *_: measured)
-    saves = '"$0" "$1" 99999; sleep 0.5; touch model-$HEARSAY_DEVICE'
-    script = UserScript(("sh", "-c", saves, sys.executable, str(FAKE)), tmp_path)
+    saves = '"$0" "$1" 99999; sleep 0.5; echo measured > model; touch "$2/model-$HEARSAY_DEVICE"'
+    (tmp_path / "project").mkdir()
+    (tmp_path / "project/model").write_text("trained")
+    script = UserScript(("sh", "-c", saves, sys.executable, str(FAKE), str(tmp_path)), tmp_path / "project")
     measure_script(network(1), script, tmp_path, rounds=2, repeat=0, interrupt=Interrupt())
     assert sorted(file.name for file in tmp_path.glob("model-*")) == ["model-0", "model-1"]
+    assert (tmp_path / "project/model").read_text() == "trained"
 
 
 def watched(steps, *, rounds, **changes):
@@ -185,12 +186,12 @@ def test_frame_that_the_host_did_not_deliver():
 @pytest.mark.processes
 def test_endless_script(shell, forked_python, tmp_path):
     """Its second run continues from the checkpoint of the first, so its rounds are not those to measure."""
-    (tmp_path / "train.py").write_text(ENDLESS)
+    (tmp_path / "train.py").write_text(ENDLESS.replace("SAVED_IN", str(tmp_path)))
     options = ("--devices", "2", "--rounds", "6", "--repeats", "2", "--set", "training.local_steps=1")
     command = (forked_python, tmp_path / "train.py")
     code, _, stderr = shell("bench", "latency", *options, "--out", tmp_path / "bench", "--", *command)
     assert code == 2, stderr
-    assert "continues from a checkpoint, at round 4; keep checkpoints in $HEARSAY_OUT" in stderr
+    assert "continues from a checkpoint, at round 4; move it away, or keep checkpoints in" in stderr
     record = read(tmp_path / "bench")
     [case] = record.cases
     [measurement] = case.measurements
