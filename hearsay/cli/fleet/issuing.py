@@ -44,6 +44,7 @@ def update_invitations(
         if file.exists():
             before = CoordinatorKey.read(file)
         else:
+            refuse_other_files(folder, num_devices, has_relay=bool(relay_url))
             url = url or parse_address(tcp_url(socket.gethostname(), DEFAULT_PORT), "--address")
             before = CoordinatorKey(url=url, own=new_key_pair())
         if url and url != before.url:
@@ -83,6 +84,15 @@ def update_invitations(
 def invitation_file(folder: Path, device: int) -> Path:
     """Return the file of a device's invitation."""
     return folder / f"device-{device}.invitation"
+
+
+def refuse_other_files(folder: Path, num_devices: int, *, has_relay: bool) -> None:
+    """Raise BadInput if the first invitations of a federation would replace any file."""
+    files = [invitation_file(folder, device) for device in range(num_devices)]
+    if has_relay:
+        files.append(folder / RELAY_KEY)
+    if taken := next(filter(os.path.lexists, files), None):
+        raise BadInput(f"{taken}: exists, and is no part of these invitations; move it, or use --out DIR")
 
 
 def refuse_run_folder(folder: Path) -> None:

@@ -17,6 +17,7 @@ from hearsay.cli.fleet.issuing import (
     dialable,
     invitation_file,
     locked,
+    refuse_other_files,
     refuse_run_folder,
 )
 from protocol.data.class_weights import class_weights
@@ -82,6 +83,7 @@ def invite_peers(
 
     with locked(folder):
         _refuse_earlier(folder)
+        refuse_other_files(folder, experiment.devices, has_relay=bool(relay_url))
         written = [invitation_file(folder, device) for device in range(experiment.devices)]
         for device, file in enumerate(written):
             entries = tuple(
@@ -106,7 +108,6 @@ def invite_peers(
         if relay_url:
             written.append(folder / RELAY_KEY)
             RelayKey(url=relay_url, secret=secret.hex()).write(written[-1])
-        # Last, so that the same command replaces what an interrupted one has written.
         Revocations(run_id=run_id, devices=experiment.devices, revoked=()).write(folder / REVOCATIONS)
     return written
 

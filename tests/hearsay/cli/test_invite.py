@@ -67,6 +67,15 @@ def test_a_file_of_the_user_is_not_replaced(port, name):
     assert (result.exit_code, name in result.stderr, Path(name).read_text()) == (2, True, "of the user")
 
 
+@pytest.mark.parametrize("options", ["", "--no-coordinator --relay 127.0.0.1:7470"])
+def test_an_invitation_of_another_federation_is_not_replaced(port, options):
+    received = (FOLDER / "device-1.invitation").read_bytes()
+    Path("device-1.invitation").write_bytes(received)
+    result = hearsay(f"invite --out . {options}")
+    assert (result.exit_code, "device-1.invitation: exists" in result.stderr) == (2, True), result.stderr
+    assert [file.read_bytes() for file in Path().glob("device-*")] == [received]
+
+
 def test_each_file_has_only_its_own_secret(port):
     own, invitations = CoordinatorKey.read(OWN), sorted(FOLDER.glob("*.invitation"))
     secrets = {file: Invitation.read(file).key.secret for file in invitations}
