@@ -302,6 +302,8 @@ class Roster:
                 messages = self.lose(member.device, Loss(failed.reason))
                 if member.lost:
                     member.dismiss()
+                if self.failure and not failed.is_exception:  # the others cannot go on without it
+                    self.fails_with = BadInput
                 return messages
             self.fails_with = RunError if failed.is_exception else BadInput
             return self._fail(f"device {member.device}: {failed.reason}")

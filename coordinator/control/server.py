@@ -554,12 +554,12 @@ class Server:
         self._log_traffic()
         self._recorder.ended(has_failed=bool(self._roster.failure) or is_lost)
         losses = [m.lost for m in self._roster.members if m.lost]
-        if failure := self._roster.failure:
-            kind = self._roster.fails_with
-            raise kind(failure if kind is BadInput else f"{failure}; see {logs}{sigkill_hint(losses)}")
-        if is_lost:
+        if self._roster.failure or is_lost:
             reasons = ", ".join(sorted({loss.reason for loss in losses}))
-            raise DevicesLost(f"no device is left ({reasons}); see {logs}{sigkill_hint(losses)}")
+            failure = self._roster.failure or f"no device is left ({reasons})"
+            has_bad_input = is_lost and any(m.has_bad_input for m in self._roster.members)
+            kind = BadInput if has_bad_input else self._roster.fails_with
+            raise kind(failure if kind is BadInput else f"{failure}; see {logs}{sigkill_hint(losses)}")
 
     def _who_is_missing(self, logs: str) -> str:
         experiment = self._roster.experiment
