@@ -14,7 +14,6 @@ from node.site.statistics import (
     check_data,
     check_schema,
     describe_statistics,
-    has_own_dictionary_table,
     header_of,
     keyed_fingerprint,
     released_summary,
@@ -117,15 +116,12 @@ def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSumm
     if fixed:
         _check_schema(session, data, fixed)
     summary = released_summary(data, fixed, min_count)
+    warnings = tuple(dict.fromkeys((*data.summary.warnings, *summary.warnings)))
     is_remote = session.place.is_site or session.place.parts is not None
-    if has_own_dictionary_table(data) or experiment.hides_statistics:
-        if is_remote:
-            for line in data.summary.warnings:
-                say(f"warning: {line}")
-        else:  # in a local run, all tables belong to the same user
-            summary = summary.model_copy(update={"warnings": data.summary.warnings})
-    if is_remote and experiment.data.is_users and sends_summary(experiment, data.device, summary):
-        for line in summary.warnings:
+    if not is_remote:  # in a local run, all data belong to the same user
+        return summary.model_copy(update={"warnings": warnings})
+    if experiment.data.is_users and sends_summary(experiment, data.device, summary):
+        for line in warnings:
             say(f"warning: {line}")
         say(f"sending to the coordinator: {describe_statistics(summary, data.found.label_columns)}")
     return summary

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from node.site.admission import Admission
-from node.site.few_rows import min_count_of, require_enough_rows, require_known_classes
+from node.site.few_rows import require_enough_rows, require_known_classes
 from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.statistics import (
     check_data,
@@ -38,7 +38,8 @@ class Preview:
     policy: SitePolicy | None
     has_coordinator: bool
     has_default_terms: bool
-    """As in `Gate`."""
+    min_count: int
+    """These two are as in `Admission`."""
     files: dict[str, Path]
     code: list[Path]
     folder: Path | None
@@ -81,6 +82,7 @@ class Preview:
             policy,
             has_coordinator,
             admission.has_default_terms,
+            admission.min_count,
             admission.files,
             code,
             folder,
@@ -103,11 +105,6 @@ class Preview:
             preview.allowance = check_epsilon(policy, welcome, folder, num_samples)
         admission.check_protections(num_samples)
         return preview
-
-    @property
-    def min_count(self) -> int:
-        """The fewest rows behind a statistic that leaves the site."""
-        return min_count_of(self.policy, self.experiment, has_default_terms=self.has_default_terms)
 
     def _read_data(self) -> None:
         welcome = self.welcome

@@ -219,8 +219,8 @@ def _warnings(preview: Preview) -> Iterator[str]:
     if max_bytes := preview.experiment.log.max_site_bytes:
         yield f"log.max_site_bytes deletes this site's earlier models and logs beyond {max_bytes:,} bytes"
     if preview.data:
-        sent = None if _has_dictionary(preview) or preview.experiment.hides_statistics else preview.summary
-        yield from (sent or preview.data.summary).warnings
+        sent = preview.summary.warnings if preview.summary else ()
+        yield from dict.fromkeys((*preview.data.summary.warnings, *sent))
     yield from _rare_classes(preview)
     yield from privacy_warnings(preview)
 

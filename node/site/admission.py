@@ -10,6 +10,8 @@ from node.host.run_folder import sees_run_folder
 from node.site.protections import OfferedProtections
 from node.site.record import DisclosureRecord
 from protocol.data.spelling import listed
+from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import loaded_components
 from protocol.experiment.files.site_paths import EARLIER_MODELS
@@ -24,7 +26,7 @@ from protocol.experiment.site_policy.checks import (
     file_hash,
     files_of_site,
 )
-from protocol.experiment.site_policy.policy import SitePolicy
+from protocol.experiment.site_policy.policy import MIN_COUNT, SitePolicy, refusal
 from protocol.host.notes import say
 from protocol.host.status import own_status
 from protocol.stored.formats.settings import RELEASE, Release
@@ -78,6 +80,17 @@ class Admission:
         return self.release >= _FIRST_WITH_DEFAULT_TERMS
 
     @property
+    def min_count(self) -> int:
+        """The fewest rows behind a statistic that leaves the site.
+
+        The default does not cover data that all sites have, or a script, whose rows Hearsay does not know.
+        """
+        if self.policy and self.policy.min_count:
+            return self.policy.min_count
+        may_be_own = is_per_device(self.here.data.file) or is_custom(self.here.data.kind)
+        return MIN_COUNT if self.has_default_terms and may_be_own and not self.here.has_script else 1
+
+    @property
     def files(self) -> dict[str, Path]:
         """The files and folders that the site reads, apart from code, by setting."""
         return files_of_site(self.here, self.welcome.device, has_coordinator=self.has_coordinator)
@@ -98,6 +111,11 @@ class Admission:
             check_default_settings(self.policy, self.here)
             if self.policy is None or self.policy.files is None:
                 check_working_folder(self.here, files, self.welcome.device)
+        training = self.here.training
+        if training.calibration_rounds and training.batch_size < self.min_count:
+            raise refusal(
+                "min_count", f"calibration needs a training.batch_size of at least {self.min_count}"
+            )
 
     def check_protections(self, num_samples: int = 0) -> None:
         """Raise PolicyRefusal if an earlier run had more protection; 0 samples: they are not known yet."""

@@ -5,21 +5,9 @@ from protocol.data.labels import IGNORED, ClassSizes, LabelCounts
 from protocol.data.schema import DataSummary, Schema
 from protocol.data.spelling import listed, value_key
 from protocol.experiment.base.custom_component import is_custom
-from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.site_policy.policy import MIN_COUNT, SitePolicy, refusal
-
-
-def min_count_of(policy: SitePolicy | None, experiment: Experiment, *, has_default_terms: bool) -> int:
-    """Return the fewest rows behind a statistic that leaves a device.
-
-    The default does not cover data that all sites have, or a script, whose rows Hearsay does not know.
-    """
-    if policy and policy.min_count:
-        return policy.min_count
-    may_be_own = is_per_device(experiment.data.file) or is_custom(experiment.data.kind)
-    return MIN_COUNT if has_default_terms and may_be_own and not experiment.has_script else 1
+from protocol.experiment.site_policy.policy import refusal
 
 
 def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int) -> DataSummary:
@@ -42,6 +30,9 @@ def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int)
     notes = summary.notes
     if withheld:
         notes += (f"values of fewer than {min_count} rows stay at their site: {listed(withheld)}",)
+    if experiment.data.kind == "image_folder" and summary.warnings:  # they name files, and so their classes
+        summary = summary.model_copy(update={"warnings": ()})
+        notes += ("a site has warnings about its images, which only its own output shows",)
     changes = {"columns": columns, "labels": labels, "train_classes": train_classes, "notes": notes}
     return summary.model_copy(update=changes)
 

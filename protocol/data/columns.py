@@ -60,6 +60,8 @@ class ColumnCounts(Record):
     """Cells with each text, apart from what looks like identifiers or free text."""
     is_withheld: bool = False
     """Whether the site has numbers or dates whose statistics it does not send."""
+    is_rare: bool = False
+    """Whether it withholds numbers only because their statistics would describe too few rows."""
 
     def withheld(self) -> "ColumnCounts":
         """Return the counts without anything about the column's values."""
@@ -70,7 +72,8 @@ class ColumnCounts(Record):
     def without_rare(self, min_rows: int) -> "ColumnCounts":
         """Return the counts without a category or mean of fewer rows; the same object if they have none."""
         if self.kind != "categories":
-            return self.withheld() if 0 < self._smallest_group < min_rows else self
+            rare = self.withheld().model_copy(update={"is_rare": self.kind == "numbers"})
+            return rare if 0 < self._smallest_group < min_rows else self
         frequent = tuple((text, size) for text, size in self.categories if size >= min_rows)
         return self if frequent == self.categories else self.model_copy(update={"categories": frequent})
 
@@ -112,7 +115,7 @@ class Column(Record):
     is_float64: bool = False
     """Whether x keeps all its digits until then; otherwise it is rounded to float32 first."""
     limits: tuple[float, float] | None = None
-    """The range of a data dictionary. An x outside it becomes the nearer end."""
+    """A range, usually of a data dictionary. An x outside it becomes the nearer end."""
     log_unit: float = 0.0
     """If positive, x then becomes log(1 + (x - limits[0]) / log_unit), to which the entries above refer."""
     periods_days: Annotated[tuple[float, ...], FailFast()] = ()
@@ -270,7 +273,7 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
     name, filled = counts[0].name, [one for one in counts if one.num_filled]
     number = sum(one.num_filled for one in filled)
     if not filled:
-        return Column(name=name, kind="unused")
+        return _without_scale(counts, data)
     if filled[0].kind == "hashed":
         return Column(name=name, kind="hashed")
     if filled[0].kind == "categories":
@@ -284,7 +287,7 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
     shifts = [(one, one.total / one.num_filled - mean) for one in filled]
     deviation = sqrt(sum(one.squares + one.num_filled * shift * shift for one, shift in shifts) / number)
     if not deviation and any(one.is_withheld for one in counts):  # their values may be of any size
-        return Column(name=name, kind="unused")
+        return _without_scale(counts, data)
     deviation = deviation or 1
     if filled[0].kind == "numbers":
         exact = _unrounded(filled) if data.standardise else None
@@ -310,6 +313,15 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
         periods_days=(DAYS_PER_YEAR, 7, 1) if any(one.has_clock for one in filled) else (DAYS_PER_YEAR, 7),
         date_format=formats.pop() if len(formats) == 1 else "",
     )
+
+
+def _without_scale(counts: Sequence[ColumnCounts], data: Data) -> Column:
+    """Return a column of unknown scale. Rare numbers keep a feature, since a model may expect its place."""
+    name = counts[0].name
+    if not any(one.is_rare for one in counts):
+        return Column(name=name, kind="unused")
+    unit = max(one.unit for one in counts)
+    return Column(name=name, kind="numbers", limits=(0, 0) if data.standardise else None, unit=unit)
 
 
 def _unrounded(filled: Sequence[ColumnCounts]) -> tuple[float, float] | None:
@@ -352,6 +364,8 @@ def _notes(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], data: Data) -
     unused = [(column.name, counts) for column, counts in pairs if column.kind == "unused"]
     if withheld := [name for name, counts in unused if any(one.is_withheld for one in counts)]:
         yield f"left out, since no device sends their statistics: {listed(withheld)}"
+    if constant := [column.name for column, _ in pairs if column.limits]:
+        yield f"always 0, since they vary in too few rows of each site to be scaled: {listed(constant)}"
 
 
 def are_unlike(counts: Sequence[ColumnCounts]) -> bool:

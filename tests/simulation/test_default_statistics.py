@@ -3,10 +3,13 @@
 import json
 import re
 import shlex
+from contextlib import chdir
 
 import numpy as np
 import pytest
+from PIL import Image
 
+from node.workloads.data.datasets import open_data
 from protocol.data.stored import read_data
 from protocol.errors import EXIT_CANNOT_JOIN, BadInput
 from protocol.experiment.files.overrides import with_overrides
@@ -50,8 +53,44 @@ def test_no_value_of_a_single_row_leaves(hospitals, policy):
     assert sum(size for _, size in columns["ward"]["categories"]) == columns["ward"]["num_filled"]
     assert [columns[name].get("total", 0) for name in ("test", "dose")] == [0, 0]
     assert not re.search(b"MarkRare|48213", b"".join(fleet.sent[0]))
-    used = [column.name for column in read_data(fleet.folder).encoding.columns if column.num_features]
-    assert used == ["age", "ward"]
+    limits = {column.name: column.limits for column in read_data(fleet.folder).encoding.columns}
+    assert limits == {"age": None, "ward": None, "test": (0, 0), "dose": (0, 0)}
+
+
+@pytest.mark.parametrize(("standardise", "feature"), [(True, 0), (False, 9)])
+def test_withheld_numbers_keep_their_place_among_the_features(hospitals, standardise, feature):
+    for site, home in enumerate(hospitals.homes):
+        x = np.random.default_rng(site).normal(size=(100, 4))
+        x[:, :2] = 0
+        x[:3, : site + 1] = 9  # like the border of scanned digits
+        np.savez(home / f"site-{site}.npz", x=x, y=x[:, 3] > 0)
+    data = {"file": "site-{device}.npz", "label": "", "ignore": [], "standardise": standardise}
+    fleet = hospitals.run(data=data)
+    assert fleet.exit_codes == [0, 0]
+    with chdir(hospitals.homes[1]):
+        opened = open_data(experiment("privacy.epsilon=0", data=data | {"kind": "table"}), "classes", 1)
+        inputs = opened.example(read_data(fleet.folder).encoding, num_samples=100)
+    assert inputs.shape[1] == 4
+    assert inputs[:, :2].amax(0).tolist() == [feature, feature]
+
+
+def test_rare_class_of_images_is_not_named(hospitals):
+    for site, home in enumerate(hospitals.homes):
+        for name, size in {"ill": 10, "well": 10, "MarkRare": 2 * (site == 0)}.items():
+            for number in range(size):
+                file = home / f"images-{site}/{name}/{number}.png"
+                file.parent.mkdir(parents=True, exist_ok=True)
+                Image.new("L", (8, 8), 10 * number + len(name)).save(file)
+    data = {"kind": "image_folder", "file": "images-{device}", "label": "", "ignore": []}
+    fleet = hospitals.run(data=data)
+    assert "list all in data.classes; or remove the rows of MarkRare" in fleet.output(0)
+    assert "such as MarkRare/0.png, are almost blank" in fleet.output(0)
+    assert b"MarkRare" not in b"".join(fleet.sent[0])
+    (hospitals.homes[0] / "images-0/MarkRare/0.png").write_text("damaged")
+    fleet = hospitals.run("damaged", data=data)
+    assert "MarkRare/0.png" in fleet.output(0)
+    assert "an image cannot be read" in fleet.output(COORDINATOR)
+    assert b"MarkRare" not in b"".join(fleet.sent[0])
 
 
 @pytest.mark.parametrize("num_rare", [1, 4])

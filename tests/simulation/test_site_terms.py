@@ -3,19 +3,22 @@
 import shutil
 
 import pytest
+import torch
 from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
 import hearsay
-from coordinator.results.folder.run_folder import new_run_id
+from coordinator.results.folder.run_folder import has_run, new_run_id
 from hearsay.cli.app import app
 from hearsay.cli.fleet.issuing import update_invitations
 from node.workloads.export import export_model
 from node.workloads.trained import load_of_run
 from protocol.errors import BadInput
+from protocol.experiment.files.toml_file import with_values
 from protocol.stored.reading import stored_experiment
 from tests.simulation.hospitals import Hospitals, patients
-from tests.simulation.plan import COORDINATOR
+from tests.simulation.plan import COORDINATOR, Plan
+from tests.simulation.scripts import Scripts
 from tests.simulation.system import IMPORTED
 
 UPLOADS = {"site_files": "coordinator"}
@@ -139,6 +142,67 @@ def test_a_run_with_personalised_tensors_continues_only_from_the_site_folder(hos
     hospitals.run("whole", rounds=4, **settings)
     whole = load_file(hospitals.folders[0] / "device-0.safetensors")
     assert continued["1.weight"].tolist() == whole["1.weight"].tolist()
+
+
+def test_calibration_on_few_rows_is_refused(hospitals):
+    fleet = hospitals.run(runtime=UPLOADS, training={"calibration_rounds": 1, "batch_size": 1})
+    assert (fleet.exit_codes, fleet.messages(0, "report")) == ([5, 5], [])
+    assert "calibration needs a training.batch_size of at least 5" in fleet.output(0)
+
+
+def test_personalised_tensors_stay_at_a_server_and_its_client(hospitals):
+    settings = {"runtime": UPLOADS, "aggregation": {"kind": "server"}, "model": PERSONAL}
+    first = hospitals.run("first", **settings)
+    assert first.exit_codes == [0, 0]
+    for site, folder in enumerate(hospitals.folders):
+        own, sent = load_file(folder / f"device-{site}.safetensors"), b"".join(first.sent[site])
+        assert [own[name].tobytes() in sent for name in ("4.weight", "1.weight")] == [True, False]
+    settings["model"] = PERSONAL | {"start_from": "first"}
+    evaluation = hospitals.run("evaluation", rounds=0, **settings)
+    assert evaluation.summary.metrics_mean["test_loss"] == pytest.approx(
+        first.summary.metrics_mean["test_loss"]
+    )
+
+
+class TwoLayers(Scripts):
+    """Scripts that are started once. The first layer is frozen at `join`, and trained afterwards."""
+
+    def __init__(self, plan):
+        super().__init__(plan)
+        self.loaded = with_values(self.loaded, {"model.local": tuple(plan.settings["model"]["local"])})
+        for real in self.truth.substitutes:
+            del self.substitutes[real]
+
+    def on_exit(self, target, process):
+        pass
+
+    def _train(self, device):
+        model = torch.nn.Sequential(torch.nn.Linear(4, 3).requires_grad_(False), torch.nn.Linear(3, 2))
+        optimiser = torch.optim.SGD(model.parameters(), lr=0.1)
+        with hearsay.join(
+            model, optimiser, self.invitation_of(device), folder=self.site_folder(device)
+        ) as peer:
+            model.requires_grad_()
+            for _ in range(3):
+                optimiser.zero_grad()
+                model(torch.full((1, 4), device + 1.0)).sum().backward()
+                optimiser.step()
+                peer.step()
+
+
+def test_personalised_tensors_of_a_script_stay_at_its_site():
+    with TwoLayers.run(Plan("scripts", settings={"devices": 2, "model": {"local": ["0"]}})) as fleet:
+        assert fleet.summary.valid
+        uploaded = {name for file in fleet.folder.rglob("*.safetensors") for name in load_file(file)}
+        assert uploaded == {"1.weight", "1.bias"}
+        assert "0.weight" in load_file(fleet.site_folder(0) / "device-0.safetensors")
+
+
+def test_the_coordinator_reports_bad_input_if_that_has_stopped_all_sites():
+    with TwoLayers.run(Plan("scripts", settings={"devices": 2, "model": {"local": []}})) as fleet:
+        assert (fleet.processes[0].exit_code, fleet.processes[COORDINATOR].exit_code) == (2, 2)
+        assert 'model.shared = ["0"]' in fleet.processes[COORDINATOR].output.splitlines()[-1]
+        assert has_run(fleet.folder)
 
 
 def test_a_service_always_gets_a_site_folder(hospitals, monkeypatch):

@@ -552,9 +552,10 @@ def _find(request: _Request) -> Found:
         case "image_folder" if network := (None if of_texts else pretrained) or data.pretrained_encoder:
             require_images(network)
             images = image_format(network)
-            return find_images(mine.model_copy(update={"image_size": images.side}), images.fit)
+            resized = mine.model_copy(update={"image_size": images.side})
+            return find_images(resized, images.fit, is_own=site is not None)
         case "image_folder":
-            return find_images(mine)
+            return find_images(mine, is_own=site is not None)
         case "problems":
             return find_problems(mine)
         case "leaf":

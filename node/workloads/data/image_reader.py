@@ -17,7 +17,7 @@ from node.workloads.images.decoding import BYTES, ImageSource, Loss, Planes, Res
 from node.workloads.images.high_depth import has_high_depth
 from protocol.data.labels import LabelKind
 from protocol.data.pixels import PixelCounts, PixelEncoding, add_pixel_counts, agree_on_pixels
-from protocol.errors import BadInput
+from protocol.errors import BadInput, PrivateInput
 from protocol.experiment.sections.learning import Data
 from protocol.partition import Indices
 
@@ -72,10 +72,21 @@ class ImageReader(ItemReader):
     """Items of one image and its label."""
 
     def __init__(
-        self, items: Item, where: str, *, resize: Resize = None, grey: bool = False, content: str = ""
+        self,
+        items: Item,
+        where: str,
+        *,
+        resize: Resize = None,
+        grey: bool = False,
+        content: str = "",
+        is_own: bool = False,
     ) -> None:
-        """resize, grey: as of `decode`. content: a hash of all files, if the images are files."""
+        """resize, grey: as of `decode`. content: a hash of all files, if the images are files.
+
+        is_own: whether only this device has the files.
+        """
         super().__init__(items, where, content=content)
+        self._is_own = is_own
         self._resize, self._grey = resize, grey
         self._encoding: PixelEncoding | None = None
         self._inspection: Inspection | None = None
@@ -123,7 +134,14 @@ class ImageReader(ItemReader):
                 return self._inspection.decode(row, image), label
             return decode(image, self._encoding, resize=self._resize, grey=self._grey), label
         except (BadInput, OSError) as error:
-            raise BadInput(f"{self._where}: sample {row} cannot be read: {error}") from error
+            message = f"{self._where}: sample {row} cannot be read: {error}"
+            raise unreadable_image(message, self._where, is_own=self._is_own) from error
+
+
+def unreadable_image(message: str, where: str, *, is_own: bool) -> BadInput:
+    """Return an error. The path of a device's own image names its class and often a person, so it stays."""
+    shared = f"{where}: an image cannot be read; the device's own output names it"
+    return PrivateInput(message, shared) if is_own else BadInput(message)
 
 
 def is_pil_image(sample: Item) -> bool:

@@ -96,9 +96,6 @@ def check_settings(policy: SitePolicy, experiment: Experiment) -> None:
         if data.columns and all(one.setting != "data.columns" for one in requirements):
             remedy = 'if the names are right, add "data.columns" to [require]'
             raise refusal("columns", "data.columns could give any column an allowed name", remedy)
-    training = experiment.training
-    if training.calibration_rounds and training.batch_size < (policy.min_count or 1):
-        raise refusal("min_count", f"calibration needs a training.batch_size of at least {policy.min_count}")
 
 
 def _check_privacy(policy: SitePolicy, experiment: Experiment, required: set[str]) -> None:

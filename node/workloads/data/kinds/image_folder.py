@@ -3,7 +3,7 @@
 from hashlib import file_digest
 from pathlib import Path
 
-from node.workloads.data.image_reader import ImageReader
+from node.workloads.data.image_reader import ImageReader, unreadable_image
 from node.workloads.data.reader import Found, fingerprint
 from node.workloads.pretrained.processor import Fit
 from protocol.errors import BadInput
@@ -16,12 +16,18 @@ TRAIN = ("train", "training")
 TEST = ("test", "testing", "val", "valid", "validation")
 
 
-def find_images(data: Data, fit: Fit | None = None) -> Found:
+def find_images(data: Data, fit: Fit | None = None, *, is_own: bool) -> Found:
     """List the images of a folder of classes, or of one with such folders for training and testing."""
     train, test = split_folders(data)
     folders = [_Folder(one, data.image_size, fit) for one in (train, test) if one is not None]
     readers = [
-        ImageReader(one, str(one.path), resize=fit or data.image_size, content=one.content())
+        ImageReader(
+            one,
+            str(one.path),
+            resize=fit or data.image_size,
+            content=one.content(is_own=is_own),
+            is_own=is_own,
+        )
         for one in folders
     ]
     return Found(
@@ -86,7 +92,7 @@ class _Folder:
     def __getitem__(self, row: int) -> tuple[Path, str]:
         return self.path / self._names[row], self.targets[row]
 
-    def content(self) -> str:
+    def content(self, *, is_own: bool) -> str:
         """Return a hash of all files: hosts may decode the same file to other pixels."""
         digest = ""
         for name in self._names:
@@ -95,5 +101,6 @@ class _Folder:
                 with (self.path / name).open("rb") as file:
                     digest = fingerprint(digest, file_digest(file, "sha256").digest())
             except OSError as error:
-                raise BadInput(f"{self.path / name}: cannot be read ({error.strerror})") from error
+                message = f"{self.path / name}: cannot be read ({error.strerror})"
+                raise unreadable_image(message, str(self.path), is_own=is_own) from error
         return digest
