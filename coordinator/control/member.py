@@ -158,11 +158,6 @@ class Member:
         self._move(_MISSING, State.DISMISSED)
         self.loads_since_s = float("-inf")
 
-    @property
-    def has_bad_input(self) -> bool:
-        """Whether the device was lost for a reason that only its user can correct."""
-        return self.state is State.DISMISSED and self.lost is not None and self.lost.cause != "terminated"
-
     def load(self, now_s: float) -> None:
         """Give the place of a lost device to a new process."""
         self._move(_MISSING, State.LOADING)

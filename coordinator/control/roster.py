@@ -115,6 +115,8 @@ class Roster:
     stopped: bool = False
     failure: str = ""
     """Why the run failed; empty if it did not."""
+    bad_inputs: set[str] = field(default_factory=set)
+    """The reasons for which sites were lost that only their users can correct."""
     fails_with: type[HearsayError] = DevicesLost
     """RunError if it failed because of the user's code, BadInput for other input; it would fail again."""
     notices: list[str] = field(default_factory=list)
@@ -302,6 +304,7 @@ class Roster:
                 messages = self.lose(member.device, Loss(failed.reason))
                 if member.lost:
                     member.dismiss()
+                    self.bad_inputs.add(failed.reason)
                 if self.failure and not failed.is_exception:  # the others cannot go on without it
                     self.fails_with = BadInput
                 return messages

@@ -557,7 +557,7 @@ class Server:
         if self._roster.failure or is_lost:
             reasons = ", ".join(sorted({loss.reason for loss in losses}))
             failure = self._roster.failure or f"no device is left ({reasons})"
-            has_bad_input = is_lost and any(m.has_bad_input for m in self._roster.members)
+            has_bad_input = is_lost and any(loss.reason in self._roster.bad_inputs for loss in losses)
             kind = BadInput if has_bad_input else self._roster.fails_with
             raise kind(failure if kind is BadInput else f"{failure}; see {logs}{sigkill_hint(losses)}")
 
