@@ -123,7 +123,7 @@ def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSumm
     if experiment.data.is_users and sends_summary(experiment, data.device, summary):
         for line in warnings:
             say(f"warning: {line}")
-        say(f"sending to the coordinator: {describe_statistics(summary, data.found.label_columns)}")
+        say(f"sending to the coordinator: {describe_statistics(summary, data)}")
     return summary
 
 

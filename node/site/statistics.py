@@ -1,7 +1,6 @@
 """The names and statistics that a device sends of its own data before a run."""
 
 import hmac
-from collections.abc import Sequence
 from pathlib import Path
 
 from node.site.few_rows import with_min_count
@@ -117,8 +116,11 @@ def check_schema(policy: SitePolicy, data: DeviceData, schema: Schema) -> None:
             raise refusal("columns", f"the model needs {listed(unlisted)}")
 
 
-def describe_statistics(summary: DataSummary, label_columns: Sequence[str]) -> str:
-    """Return a line that says of which columns a summary has values."""
+def describe_statistics(summary: DataSummary, data: DeviceData) -> str:
+    """Return a line that says of which columns a released summary has values."""
+    if data.experiment.hides_statistics:
+        return "sample counts, shapes and names, but no statistics"
+    label_columns = data.found.label_columns
     kinds: dict[str, list[str]] = {"categories with counts": [], "mean and variance": [], "no values": []}
     for column in summary.columns:
         if column.categories:

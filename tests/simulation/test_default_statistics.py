@@ -134,6 +134,7 @@ def test_private_sites_send_the_same_for_other_values(hospitals):
         fleet = hospitals.run(name, data={"file": "site-{device}.npz", "label": "", "ignore": []}, **PRIVATE)
         assert fleet.exit_codes == [0, 0]
         assert not fleet.summary.epsilon_caveats
+        assert "shapes and names, but no statistics" in fleet.output(0)
         assert not any(report.get("loss") or report.get("metrics") for report in fleet.messages(0, "report"))
         return summary_of(fleet, 0) | {"fingerprint": ""}
 

@@ -405,7 +405,7 @@ def test_an_export_has_the_offsets_of_large_labels(init, folder):
 def test_messages_do_not_list_the_features_of_a_vector(init):
     (data, _), schema = opened(init("windows-{device}.npz")[0])
     assert not any("x[" in line for line in schema.notes)
-    assert describe_statistics(data.summary, []).endswith("mean and variance of x")
+    assert describe_statistics(data.summary, data).endswith("mean and variance of x")
 
 
 @pytest.mark.parametrize(("num_scaled", "warns"), [(1, False), (5, True)])
@@ -433,7 +433,7 @@ def test_hashed_texts_send_no_statistics(init):
     assert [(one.name, one.total, one.squares, one.categories) for one in summary.columns[1:]] == [
         ("body", 0, 0, ())
     ]
-    assert describe_statistics(summary, ["label"]).endswith("variance of priority; no values of body")
+    assert describe_statistics(summary, data).endswith("variance of priority; no values of body")
 
 
 def test_a_site_policy_covers_encoders(init):
