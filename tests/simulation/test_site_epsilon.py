@@ -174,7 +174,8 @@ def test_an_evaluation_spends_nothing_and_erases_nothing(hospitals):
 
 @pytest.mark.parametrize("earlier", [{}, private(epsilon=1, secret=False)], ids=["plain", "seeded"])
 def test_no_total_holds_after_a_run_without_secret_noise(hospitals, earlier):
-    hospitals.set_policy(require={"privacy.secret": False})
+    if earlier:
+        hospitals.set_policy(require={"privacy.secret": False})
     assert hospitals.run("earlier", **earlier).exit_codes == [0, 0]
     hospitals.set_policy(max_total_epsilon=5)
     assert "has trained without secret noise" in hospitals.run(**private(epsilon=1)).output(0)

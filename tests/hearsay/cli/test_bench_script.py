@@ -114,7 +114,7 @@ def network(local_steps):
 
 
 @pytest.mark.processes
-def test_stopped_script_has_time_to_save_and_replaces_no_file(tmp_path, monkeypatch):
+def test_stopped_script_has_time_to_save(tmp_path, monkeypatch):
     """After Ctrl-C, it would get no time at all with these limits."""
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     monkeypatch.setattr("coordinator.control.server.STOP_WALL_S", -1.0)
