@@ -239,7 +239,7 @@ class Server:
             if interrupt.count > 1 or now_s > kill_s:
                 for member in [m for m in self._roster.members if m.active]:
                     processes.kill(member.device)
-                    self._lose(member.device, Loss("did not stop in time"))
+                    self._lose(member.device, Loss("did not stop in time", "stopped"))
                 break
             join_deadline = max(began_s, self._roster.advanced_s) + join_wall_s
             if self._roster.phase is RunPhase.GATHERING and has_script and processes.sentinels:

@@ -16,6 +16,7 @@ Cause: TypeAlias = Literal[
     "hung",  # it blocked a lockstep run
     "disconnected",
     "restarted",
+    "stopped",  # the coordinator killed it, since the user had stopped the run
     "other",
 ]
 

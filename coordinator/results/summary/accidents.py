@@ -14,7 +14,8 @@ def accident_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     accidents = defaultdict[tuple[int, int], list[Died]](list)
     num_deaths = Counter[int]()
     for death in run.deaths:
-        if not _is_planned(death, experiment) and (device_parts(experiment) or not death.is_undone):
+        is_intended = death.cause == "stopped" or _is_planned(death, experiment)
+        if not is_intended and (device_parts(experiment) or not death.is_undone):
             num_deaths[death.device] += 1
             worker = death.device // (run.started.devices_per_process or 1)
             accidents[worker, num_deaths[death.device]].append(death)

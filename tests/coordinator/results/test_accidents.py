@@ -45,3 +45,7 @@ def test_going_back_is_an_accident_only_with_custom_code():
     assert warnings(died(1, is_undone=True)) == ()
     [warning] = warnings(died(1, is_undone=True), model={"kind": "net:build"})
     assert warning.endswith("checkpoints, which may lack the state of custom code")
+
+
+def test_a_device_that_is_killed_to_stop_the_run_has_no_accident():
+    assert warnings(died(1, cause="stopped")) == ()
