@@ -47,7 +47,7 @@ AXES = [
         "two bits": {"codec.kind": "rotated"},
         "top-k": {"codec.kind": "top_k", "codec.share": 0.3, "aggregation.step": 0.6},
     },
-    {"privacy": {"privacy.noise_multiplier": 0.3}},
+    {"privacy": {"privacy.noise_multiplier": 0.3, "privacy.secret": False}},
     {"median": {"aggregation.rule": "median"}},
     {"attack": {"attack": [{"kind": "noise", "strength": 0.01, "devices": [1]}]}},
     {"async": {"aggregation.staleness_rounds": 2}},
