@@ -11,16 +11,16 @@ from node.script.checks.unshared import parameters_of
 from node.script.local_shards import local_shard
 from node.script.optimisers import is_empty_step
 from node.script.step_hooks import BEFORE_STEP, uncompiled
-from protocol.errors import BadInput
+from protocol.errors import HearsayError
 
 
 class FirstStep:
     """Calls a function once, just before any optimiser first changes a module."""
 
     def __init__(
-        self, module: nn.Module, action: Callable[[], object], leave: Callable[[BadInput], None]
+        self, module: nn.Module, action: Callable[[], object], leave: Callable[[HearsayError], None]
     ) -> None:
-        """leave: ends the run if the action refuses the script, since no call of the peer encloses it."""
+        """leave: ends the run if the action raises an error, since no call of the peer encloses it."""
         self._leave = leave
         self._module = module
         self._action = action
@@ -42,5 +42,5 @@ class FirstStep:
             if not (is_capturable and torch.cuda.is_available() and torch.cuda.is_current_stream_capturing()):
                 try:
                     self._action()
-                except BadInput as error:
+                except HearsayError as error:
                     self._leave(error)

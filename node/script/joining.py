@@ -8,7 +8,7 @@ from pydantic import BaseModel
 
 from node.connecting import Session
 from node.control.supervisor import Supervisor
-from protocol.errors import BadInput
+from protocol.errors import HearsayError
 from protocol.experiment.checks.traits import EXACT_AVERAGE, is_possible
 from protocol.experiment.participation import has_stale_clients, may_rest
 from protocol.experiment.sharding import Sharding
@@ -25,7 +25,7 @@ class JoinArguments:
     state_keys: Sequence[str]
     """The entries of the optimiser's state that are averaged."""
     num_samples: object
-    leave: Callable[[BadInput], None]
+    leave: Callable[[HearsayError], None]
     """Lets the peer leave the run, and raises the error."""
 
 

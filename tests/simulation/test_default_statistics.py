@@ -9,10 +9,15 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from coordinator.control.start.data_agreement import DataAgreement
 from node.workloads.data.datasets import open_data
+from protocol.data.labels import LabelCounts
+from protocol.data.schema import DataSummary, SampleForm
 from protocol.data.stored import read_data
 from protocol.errors import EXIT_CANNOT_JOIN, BadInput
 from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.files.resolve import parse
+from protocol.wire.messages.from_device import DataRead
 from tests.simulation.hospitals import Hospitals, patients
 from tests.simulation.plan import COORDINATOR
 from tests.support.dictionaries import write_dictionary
@@ -115,6 +120,21 @@ def test_class_that_nobody_else_names_is_refused_without_its_name(hospitals):
     assert b"MarkRare" not in b"".join(fleet.sent[0])
     fleet = hospitals.run("named", data={"classes": ["well", "ill", "MarkRare"]})
     assert fleet.exit_codes == [0, 0]
+
+
+def test_run_says_if_its_scaling_has_rows_that_a_site_has_removed():
+    def summary(fingerprint):
+        labels = LabelCounts(num_samples=20, shape=(), is_whole=True, largest=1, values=((0, 10), (1, 10)))
+        sizes = {"num_train": 16, "num_test": 4, "form": SampleForm(shape=(2,)), "labels": labels}
+        read = DataSummary(is_local=True, fingerprint=fingerprint, label_kind="classes", **sizes)
+        return DataRead(summary=read)
+
+    agreement = DataAgreement(parse({"devices": 2}, source="f"), spares_others=True)
+    for device, fingerprint in (0, "a"), (1, "b"), (1, "without the rare rows"):
+        agreement.add(device, summary(fingerprint))
+    agreement.admit(1)
+    [warning] = agreement.admitted[1].warnings
+    assert "come from its earlier rows" in warning
 
 
 def test_site_whose_classes_are_all_rare_takes_part(hospitals):

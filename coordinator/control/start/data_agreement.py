@@ -224,6 +224,11 @@ class DataAgreement:
                 f"device {device}: its test set is resampled and may contain rows that it has trained on; "
                 "set data.test_file to keep the test set separate",
             )
+        if before and not self.has_begun and self._given is None and not self.experiment.hides_statistics:
+            warnings += (
+                f"device {device}: the scaling and the classes come from its earlier rows; to use only "
+                "the present ones, start the run again",
+            )
         self._offered[device] = NewData(summary.fingerprint, warnings, replaces=replaces)
 
     def _fit(self, device: int, summary: DataSummary, schema: Schema) -> tuple[str, ...]:
