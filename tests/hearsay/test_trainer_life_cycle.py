@@ -188,7 +188,7 @@ def test_evaluation_after_training_is_recorded_and_leaves_the_saved_model(build,
         it.point.x.data += device
         losses[device] = it.test(rows(1, 7))
         with pytest.raises(hearsay.BadInput, match="only once"):
-            it.callback._join(it.point, [], decides=False, num_ranks=1)
+            it.callback._join(it.point, [], decides=False, num_ranks=1, has_checkpoint=False)
         it.callback.peer._close_at_exit()
 
     monkeypatch.setenv("HEARSAY_NODE", "launched")
