@@ -111,7 +111,8 @@ def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSumm
         return data.summary
     fixed = None
     own_status().update(state="waiting", detail="for the data of the other sites")
-    if experiment.data.kind == "table":
+    is_common_folder = experiment.data.is_users and experiment.data.file and not data.summary.is_local
+    if experiment.data.kind == "table" or is_common_folder:  # each site may have its own under that name
         fixed = session.coordinator.offer_header(header_of(data), experiment.runtime.join_wall_s)
     if fixed:
         _check_schema(session, data, fixed)

@@ -14,9 +14,11 @@ from node.workloads.data.datasets import open_data
 from protocol.data.labels import LabelCounts
 from protocol.data.schema import DataSummary, SampleForm
 from protocol.data.stored import read_data
-from protocol.errors import EXIT_CANNOT_JOIN, BadInput
+from protocol.errors import EXIT_CANNOT_JOIN, BadInput, PolicyRefusal
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.resolve import parse
+from protocol.experiment.site_policy.checks import check_settings
+from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.wire.messages.from_device import DataRead
 from tests.simulation.hospitals import Hospitals, patients
 from tests.simulation.plan import COORDINATOR
@@ -226,3 +228,29 @@ def test_only_built_in_data_are_repeatable():
     copied = json.loads(built_in.model_dump_json(include={"recipe", "privacy"}, exclude_defaults=True))
     own = experiment(**copied, data={"kind": "image_folder", "file": "images"})
     assert (own.privacy.secret, own.privacy.test_scores) == (True, "local")
+
+
+def test_a_single_site_sends_nothing_of_a_table_that_is_called_common(hospitals):
+    for site in range(2):
+        hospitals.write(site, patients(site), "patients.csv")
+    fleet = hospitals.run(data={"file": "patients.csv"}, devices=3, runtime={"start_devices": 1})
+    assert "no second site shows that data.file is common" in fleet.output(0)
+    assert not fleet.messages(0, "data_read")
+
+
+def test_sites_compare_a_common_folder_before_its_classes_leave(hospitals):
+    for site, home in enumerate(hospitals.homes):
+        for k in range(24):
+            folder = home / "images" / ("usual" if k > 2 else "MarkRare")
+            folder.mkdir(parents=True, exist_ok=True)
+            Image.new("L", (8, 8), 5 * k + site).save(folder / f"{k}.png")
+    fleet = hospitals.run(data={"kind": "image_folder", "file": "images", "label": "", "ignore": []})
+    assert "have different data" in fleet.output(COORDINATOR)
+    assert b"MarkRare" not in b"".join(fleet.sent[0] + fleet.sent[1])
+
+
+@pytest.mark.parametrize("required", [{"privacy.secret": True}, {"privacy.test_scores": "local"}])
+def test_a_required_protection_is_not_met_by_a_run_without_privacy(required):
+    with pytest.raises(PolicyRefusal, match="must be"):
+        check_settings(SitePolicy(require=required), parse({}, source="f"))
+    check_settings(SitePolicy(require=required), parse({"privacy": {"epsilon": 1}}, source="f"))

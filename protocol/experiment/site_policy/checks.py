@@ -21,6 +21,12 @@ from protocol.experiment.site_policy.requirements import as_text, read_requireme
 from protocol.host.progress import report_progress
 
 _BLOCK_BYTES = 2**22
+_WITHOUT_PRIVACY = {
+    "privacy.secret": False,
+    "privacy.statistics": "coordinator",
+    "privacy.test_scores": "coordinator",
+}
+"""What holds in a run that is not private, whatever the defaults of these settings promise."""
 
 
 def files_of_site(experiment: Experiment, device: int, *, has_coordinator: bool) -> dict[str, Path]:
@@ -73,6 +79,8 @@ def check_settings(policy: SitePolicy, experiment: Experiment) -> None:
     unmet = []
     for requirement in requirements:
         value = value_of(experiment, requirement.setting)
+        if not experiment.privacy.is_on:
+            value = _WITHOUT_PRIVACY.get(requirement.setting, value)
         # An evaluation exchanges nothing, and ignores the settings of aggregation.
         is_moot = experiment.is_evaluation and requirement.setting == "aggregation.secure"
         if not (is_moot or requirement.is_met_by(value)):
@@ -125,6 +133,13 @@ def check_default_settings(policy: SitePolicy | None, experiment: Experiment) ->
         raise default_refusal(
             "with privacy.secret = false, the noise follows from the seed; set it to true",
             'for a trial, join with a site policy that has "privacy.secret" = false in [require]',
+        )
+    data = experiment.data
+    is_alone = experiment.can_start_with([0]) and not (policy and policy.min_count == 1)
+    if is_alone and data.is_users and data.file and not is_per_device(data.file):
+        raise default_refusal(
+            "no second site shows that data.file is common to all; write {device} in its name",
+            "for public data, join with a site policy that has min_count = 1",
         )
     privacy = experiment.privacy
     if privacy.is_on and privacy.secret and privacy.statistics != "local":
