@@ -80,7 +80,7 @@ def test_the_ledger_outlasts_a_process_and_a_cut_line(tmp_path):
         {"aggregation": {"correction": "quasi_global"}},
         {"aggregation": {"final_average": True}, "validation": {"fraction": 0.3}},
         {"training": {"local_wall_s": 1000}},
-        {"privacy": {"noise_multiplier": 1.0}, "training": {"batch_size": 8}},
+        {"privacy": {"noise_multiplier": 1.0, "secret": False}, "training": {"batch_size": 8}},
     ],
     ids=lambda changes: "-".join(key for section in changes.values() for key in section),
 )

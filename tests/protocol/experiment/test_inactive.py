@@ -483,6 +483,7 @@ def test_needs_are_covered():
         r"|data.(separator|decoding_version|standardise_integers)$"  # in tests/node/learning
         r"|model.(scale_labels|damp_gradients)$"  # in tests/node/validation/test_recipe.py
         r"|privacy.noise_for$"  # in tests/node/learning/test_privacy.py
+        r"|privacy.statistics$"  # in tests/node/workloads/test_sensitivity.py
         r"|validation.cap_loss$"  # in tests/node/validation/test_capped_loss.py
         r"|data.(time|min_groups)$"  # in tests/node/workloads/data/test_held_out_rows.py
         r"|data.holdout$"  # in tests/node/workloads/data/test_holdout.py
