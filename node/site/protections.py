@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from node.learning.model.flat_model import FlatModel
 from node.learning.privacy.accountant import plan_privacy
 from protocol.data.dictionary import DeclaredData
 from protocol.data.stored import as_decoded, with_dictionary
@@ -12,6 +12,9 @@ from protocol.experiment.site_policy.policy import default_refusal
 from protocol.stored.site_protections import Protections, SiteTerms, remember_protections
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wording import first_few
+
+if TYPE_CHECKING:  # the options of a node are checked before torch loads
+    from node.learning.model.flat_model import FlatModel
 
 
 @dataclass(frozen=True)
@@ -69,7 +72,7 @@ class OfferedProtections:
         return unneeded
 
 
-def require_local_tensors_stay(experiment: Experiment, model: FlatModel, *, has_coordinator: bool) -> None:
+def require_local_tensors_stay(experiment: Experiment, model: "FlatModel", *, has_coordinator: bool) -> None:
     """Raise PolicyRefusal if a run would send tensors that the site has personalised in an earlier one."""
     uploads = has_coordinator and experiment.runtime.site_files != "local"
     exchanges = experiment.aggregation.kind != "none" and not experiment.is_evaluation
