@@ -33,9 +33,10 @@ def _reasons(experiment: Experiment, schema: Schema | None, num_samples: int) ->
             "the guarantee allows leaking some samples; set privacy.delta = "
             f"1e-{ceil(log10(num_samples)) + 1} or less"
         )
-    if privacy.secret and data.is_users and not experiment.hides_statistics:
-        yield 'statistics or a hash of the data can reveal rows; set privacy.statistics = "local"'
-    if schema is not None and schema.dictionary and not schema.dictionary.is_public:
+    dictionary = schema.dictionary if schema else None
+    if privacy.secret and data.is_users and not (experiment.hides_statistics or dictionary):
+        yield 'exact statistics of the data can reveal rows; set privacy.statistics = "local"'
+    if dictionary and not dictionary.is_public:
         yield (
             "the data dictionary may have been drafted from private rows; check that it has only public "
             'knowledge, then write "public": true in it'
