@@ -17,7 +17,8 @@ def test_sites_with_trimmed_logs_return_and_are_merged():
         invariants.sites_keep_their_models(fleet)
         assert [process.exit_code for process in fleet.processes.values()] == [0, 0, 0]
         assert (fleet.summary.valid, fleet.summary.rounds, fleet.summary.devices_lost) == (True, 80, ())
-        (warning,) = fleet.summary.warnings
+        (accident,) = fleet.summary.accidents
+        (warning,) = set(fleet.summary.warnings) - {accident}
         assert "has removed earlier rounds" in warning
         site = SiteFolder(folder := fleet.site_folder(1), read_site(folder))
         files, before = list(folder.glob("site-log/*.jsonl")), Past.read(site)

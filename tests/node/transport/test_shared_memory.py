@@ -195,7 +195,8 @@ def test_payload_outlives_a_killed_sender(commands):
         sender.communicate()
         for delivery in (first, second):
             assert np.array_equal(delivery.payload, np.full(LARGE, 7, dtype=np.uint8))
-    assert set(Path("/dev", "shm").iterdir()) <= before
+    new = set(Path("/dev", "shm").iterdir()) - before
+    assert not [one for one in new if one.is_file()]  # simulations of other tests keep their folders there
 
 
 def test_no_shared_memory_left(three, capsys):
