@@ -22,6 +22,7 @@ def test_finished_point_is_kept(tmp_path):
     point = runner.Point("a point", Experiment(), tmp_path / "seed=1")
     point.folder.mkdir()
     (point.folder / EXPERIMENT).write_text("devices = 3")
+    (point.folder / runner.SUMMARY).write_text("{}")
 
     def fail(*_):
         raise RunError("no such file")

@@ -55,11 +55,10 @@ def test_one_table_is_enough_and_keeps_models_at_the_sites():
     assert "next: hearsay invite" in output
 
 
-def test_all_tables_without_a_dictionary_get_only_advice():
+def test_all_tables_without_a_dictionary_upload_their_models():
     write_sites(0, 1)
-    output, experiment = init(SITES)
+    _, experiment = init(SITES)
     assert experiment.runtime.site_files == "coordinator"
-    assert "add --set runtime.site_files=local" in output
 
 
 @pytest.mark.parametrize("chosen", ["", "coordinator"])
