@@ -180,7 +180,7 @@ class Roster:
 
     @property
     def goes_back(self) -> bool:
-        """Whether an accident would now take all devices back to their checkpoints."""
+        """Whether the unplanned loss of a device would now restart all devices from their checkpoints."""
         # Finished devices are still needed to evaluate the averaged model.
         are_needed = evaluates_mean(self.experiment) if self.phase is RunPhase.OVER else True
         has_begun = self.phase is not RunPhase.GATHERING

@@ -48,7 +48,7 @@ def _columns(preview: Preview) -> list[str] | None:
     """Return the columns that the run reads; None if the data have no named columns."""
     data = preview.data
     settings = preview.experiment.data
-    if data is None or not has_own_table(data) or settings.file.endswith(".npz"):
+    if data is None or not has_own_table(data) or settings.is_array:
         return None
     features = [list_name(column.name) for column in data.summary.columns] or settings.text_columns
     names = [*features, *data.found.label_columns, settings.group, settings.time, settings.test]

@@ -232,11 +232,8 @@ def _rare_classes(preview: Preview) -> Iterator[str]:
         return
     sent = dict(summary.labels.values)
     withheld = [str(label) for label, _ in preview.data.summary.labels.values if label not in sent]
-    if (
-        (sent or summary.labels.min_count)
-        and withheld
-        and not (preview.experiment.data.classes or preview.welcome.start_schema)
-    ):
+    are_declared = preview.experiment.data.classes or preview.welcome.start_schema
+    if (sent or summary.labels.min_count) and withheld and not are_declared:
         yield (
             f"min_count withholds the classes {listed(withheld)}; this site refuses the run unless another "
             "site or data.classes names them, or their rows are removed"

@@ -26,7 +26,7 @@ class JoinArguments:
     """The entries of the optimiser's state that are averaged."""
     num_samples: object
     leave: Callable[[HearsayError], None]
-    """Lets the peer leave the run, and raises the error."""
+    """A function that ends the script's part in the run because of an error, and then raises that error."""
 
 
 class RunInfo(BaseModel, frozen=True):

@@ -90,7 +90,7 @@ class RestartWatch:
         self._first_rates = self._first_rates or rates
 
     def add_round(self) -> None:
-        """Note the rates after a round that the script's steps have filled."""
+        """Record the learning rates of the script's optimisers at the end of a full round."""
         is_at_first = self._rates() == self._first_rates
         self._is_cyclic |= is_at_first and self._has_left_first_rates
         self._has_left_first_rates |= not is_at_first

@@ -14,7 +14,7 @@ class TrainerFacts(NamedTuple):
     processor: object = None
     """The tokenizer of transformers, or whatever else prepares the model's inputs."""
     may_load_state: bool = True
-    """False for a trainer that has loaded no checkpoint, and so continues at the stored round."""
+    """Whether the script may load its own checkpoint. Otherwise, a resume starts at the stored round."""
 
 
 _facts = ContextVar[TrainerFacts]("trainer_facts")

@@ -72,7 +72,7 @@ def released_summary(data: DeviceData, fixed: Schema | None, min_count: int) -> 
 
 
 def keyed_fingerprint(fingerprint: str, site_folder: Path) -> str:
-    """Return a hash of a site's data with which nobody else can confirm a guess of its rows."""
+    """Return an HMAC of a site's data hash, which cannot confirm a guess without the site's key."""
     return hmac.new(stored_secret(site_folder / HASH_KEY), fingerprint.encode(), "sha256").hexdigest()[:32]
 
 

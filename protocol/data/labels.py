@@ -48,7 +48,7 @@ class LabelCounts(Record):
     values: Annotated[tuple[tuple[Class, int], ...], FailFast()] = ()
     """Samples with each label, if that is one text or whole number."""
     min_count: int = 0
-    """If positive, a site has left out the classes of fewer samples, and has rounded the other counts."""
+    """The class size below which a site has withheld classes; 0 if all counts are exact and complete."""
     unit: str = ""
     """What a table writes beside labels that are numbers, such as kg."""
     offsets: Annotated[tuple[FiniteFloat, ...], FailFast()] = ()

@@ -25,7 +25,7 @@ def wait_for_download(download: Callable[[], T]) -> T:
     def call() -> None:
         try:
             results.append(download())
-        except Exception as error:  # noqa: BLE001
+        except Exception as error:  # noqa: BLE001  # the calling thread raises it again
             errors.append(error)
 
     thread = start_thread("download", call)  # unlike the thread of an executor, it does not delay an exit

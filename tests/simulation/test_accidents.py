@@ -24,7 +24,7 @@ def restarts(coordinator):
     return [int(line.rpartition(" ")[2]) for line in coordinator.output.splitlines() if AGAIN in line]
 
 
-@pytest.mark.long
+@pytest.mark.long  # each case simulates a whole fleet, with and without the accident
 @pytest.mark.parametrize("seed", range(len(EXPERIMENTS)))
 def test_a_drawn_accident_changes_no_result(seed):
     with simulate_accidents(draw_accidents(seed)) as fleet:
