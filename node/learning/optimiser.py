@@ -6,10 +6,11 @@ from typing import Any
 
 import torch
 
+from node.learning.fused import FusedOptimiser
 from node.learning.model.flat_model import FlatModel
 from protocol.components.loader import call, load, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.base.reserved_keys import OPTIMISER_SETTINGS
 from protocol.experiment.sections.learning import Training
 
@@ -26,16 +27,10 @@ class Optimiser:
         is_of_torch = type(self._torch).__module__.startswith("torch.")
         self._wants_closure = closure is not None and (closure.default is closure.empty or not is_of_torch)
         self._may_refuse_closure = closure is not None and closure.default is None
-        self._is_plain_sgd = training.optimiser == "sgd" and not (training.momentum or training.weight_decay)
-        """Whether a step is one addition; torch's wrappers around it take a fifth of a small model's step."""
 
     def zero_grad(self) -> None:
         """Forget the gradients."""
-        if self._is_plain_sgd:
-            for p in self._torch.param_groups[0]["params"]:
-                p.grad = None
-        else:
-            self._torch.zero_grad(set_to_none=True)
+        self._torch.zero_grad()
 
     def forget(self) -> None:
         """Forget momentum and moment estimates."""
@@ -43,8 +38,7 @@ class Optimiser:
 
     def restart(self) -> None:
         """Recreate the optimiser. `forget` would miss what a custom one keeps outside its `state`."""
-        if not self._is_plain_sgd:
-            self._torch = _create(self._model, self._training)
+        self._torch = _create(self._model, self._training)
 
     def scale_rates(self, factor: float) -> None:
         """Set the learning rate of each parameter group to a multiple of its first one."""
@@ -59,12 +53,6 @@ class Optimiser:
         step (SAM), and others begin by asking for them (L-BFGS); these get the ones that are there.
         """
         losses = [gradient()]
-        if self._is_plain_sgd:
-            [group] = self._torch.param_groups
-            if trained := [p for p in group["params"] if p.grad is not None]:
-                with torch.set_grad_enabled(False):
-                    torch._foreach_add_(trained, [p.grad for p in trained], alpha=-group["lr"])
-            return losses[0], 1
         if not self._wants_closure:
             self._torch.step()
             return losses[0], 1
@@ -80,7 +68,7 @@ class Optimiser:
             return losses[-1]
 
         try:
-            self._torch.step(closure=closure)  # type: ignore[arg-type]
+            self._torch.step(closure=closure)  # type: ignore[arg-type,call-arg]
         except (AssertionError, RuntimeError, TypeError, ValueError):
             if not self._may_refuse_closure:
                 raise
@@ -108,15 +96,10 @@ class Optimiser:
         self._torch.state.update({parameters.get(key, key): kept for key, kept in saved["state"].items()})
 
 
-def _create(model: FlatModel, training: Training) -> torch.optim.Optimizer:
-    parameters, lr, weight_decay = model.module.parameters(), training.learning_rate, training.weight_decay
-    match training.optimiser:
-        case "sgd":
-            return torch.optim.SGD(parameters, lr=lr, momentum=training.momentum, weight_decay=weight_decay)
-        case "adamw":  # Loshchilov and Hutter, "Decoupled Weight Decay Regularization", ICLR 2019
-            return torch.optim.AdamW(parameters, lr=lr, betas=training.adamw_betas, weight_decay=weight_decay)
-        case own:
-            return custom_optimiser(own, model, training)
+def _create(model: FlatModel, training: Training) -> torch.optim.Optimizer | FusedOptimiser:
+    if is_custom(training.optimiser):
+        return custom_optimiser(training.optimiser, model, training)
+    return FusedOptimiser(model.module.parameters(), training)
 
 
 def custom_optimiser(name: str, model: FlatModel, training: Training) -> torch.optim.Optimizer:

@@ -80,14 +80,6 @@ def test_clipped_gradient_and_schedule():
     assert (model.x - before).norm().item() == pytest.approx(0.1 * 0.01, rel=1e-3)
 
 
-def test_plain_sgd_has_the_bits_of_torch():
-    trainer, model = trainer_of(Training(learning_rate=0.3))
-    other, reference = trainer_of(Training(learning_rate=0.3))
-    other._optimiser._is_plain_sgd = False
-    assert trainer.local_sgd(3).loss == other.local_sgd(3).loss
-    assert torch.equal(model.x, reference.x)
-
-
 def test_sgd_against_numpy():
     """Softmax regression: the gradient of the weights is (softmax(logits) - onehot(y))^T x / batch."""
     rng = np.random.default_rng(2)
