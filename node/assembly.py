@@ -32,7 +32,7 @@ from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import PrivateSteps, private_steps
 from node.learning.slowdown import SlowdownMeter
 from node.learning.source import Share
-from node.learning.supervised import reports_progress
+from node.learning.supervised import Supervised, reports_progress
 from node.learning.task import Task
 from node.learning.training import HeadStart, Trainer
 from node.learning.update_weights import averages_exactly
@@ -49,6 +49,7 @@ from node.stand_in import StandInTraining
 from node.validation.best_round import BestRound
 from node.validation.personal import PersonalModels, remove_verdict
 from node.workloads.data.datasets import forget_data
+from node.workloads.image_layout import takes_channels_last
 from node.workloads.tasks import create_task, introduce, score_of
 from node.workloads.trained import build_model, build_untrained, find_custom_components
 from node.workloads.trial import try_step
@@ -158,6 +159,8 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
 
     data = replace(data, share=data.share.on(processor))
     model = model.on(processor)
+    if isinstance(task, Supervised) and reports_progress(task):
+        task.channels_last = takes_channels_last(experiment, model, data.share.train)
     advance_with(model.module, only_layers=reports_progress(task))
     introduce(task, model.module, data.share)
     private = private_steps(experiment, model.module, len(data.share.train), device)

@@ -499,6 +499,10 @@ class Training(Section):
     """Arithmetic of the local steps. `float32` is reproducible. `tf32` lets GPUs use TensorFloat-32, fused
     attention and cuDNN's fastest kernels. `bfloat16` also computes the loss under autocast, on the CPU too.
     Parameters, exchanges and simulated costs stay as they are."""
+    channels_last: bool = True
+    """Whether the built-in tasks on a CPU pass images channels-last to a model with convolutions, which is
+    faster. A trial on a copy of the model must first train without an error, and give the same outputs. Turn
+    it off if a rarely used branch of the model needs the usual layout, as `view` does."""
     optimiser: OrCustom[Literal["sgd", "adamw"]] = "sgd"
     """Local optimiser: `sgd` or `adamw`. Its state stays on the device; only parameters are exchanged."""
     learning_rate: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 0.1

@@ -67,6 +67,7 @@ FORMER_DEFAULTS: Mapping[Release, Mapping[str, object]] = {
         "privacy.test_scores": "coordinator",
         "radio.grid": "continuous",
         "radio.sensing": "graph",
+        "training.channels_last": False,
         "validation.cap_loss": False,
     },
 }
