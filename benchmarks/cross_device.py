@@ -1,7 +1,8 @@
 """FedAvg with `data.clients` against pfl: `make peers`, then `python -m benchmarks.cross_device`.
 
 Both train 50 of 1,000 clients in each round, with the same parts of Fashion-MNIST and the same test rows. All
-processes of a command count, and each has one torch thread. Each repeat has another seed.
+processes of a command count, and each has one torch thread. For wall-clock time, pfl also runs with a thread
+for each core, and the faster of the two counts. Each repeat has another seed.
 """
 
 import argparse
@@ -23,7 +24,7 @@ import numpy as np
 import tomli_w
 
 from benchmarks.peers import PEERS_PYTHON
-from benchmarks.studies import STUDY_WALL_S, SUPPORT, run_python
+from benchmarks.studies import STUDY_WALL_S, SUPPORT, compile_sources, run_python
 from benchmarks.support.checkouts import THIS_CHECKOUT, check_repeats
 from benchmarks.support.goals import Goal, judge
 from benchmarks.support.measuring import measuring
@@ -52,6 +53,7 @@ class Job(NamedTuple):
     rounds: int
     clients: int = 1000
     has_equal_steps: bool = False
+    threads: int = 1
 
 
 @dataclass(frozen=True)
@@ -77,7 +79,8 @@ ROUNDS = {"small_cnn": (5, 45), "perceptron": (5, 205), "large_cnn": (3,)}
 """The lengths of the runs of each model. The difference of two removes the fixed cost of a command."""
 SCALING = "scaling"
 FEW, MANY = (Job(HEARSAY, "perceptron", 45, clients, has_equal_steps=True) for clients in (1000, 10_000))
-MAX_CPU_RATIOS = {"small_cnn": 1.2, "perceptron": 2.5, "large_cnn": 1.25}
+PFL_ON_ALL_CORES = Job(PFL, "small_cnn", ROUNDS["small_cnn"][-1], threads=len(os.sched_getaffinity(0)))
+MAX_CPU_RATIOS = {"small_cnn": 0.9, "perceptron": 2.5, "large_cnn": 1.25}
 MAX_WALL_RATIO = 0.8
 MAX_MEMORY_RATIO = 1.8
 MAX_SCALING_RATIO = 1.3
@@ -113,15 +116,15 @@ def prepare(interrupt: Interrupt) -> None:
     copy(SUPPORT / f"{MODELS}.py", ".")
     FILE.write_text(tomli_w.dumps(settings_of(FEW, seed=1)), encoding="utf-8")
     run_python(["-m", "node", "--fetch", str(FILE)], interrupt)
-    packages = [str(THIS_CHECKOUT / name) for name in ("coordinator", "hearsay", "node", "protocol")]
-    run_python(["-m", "compileall", "-q", *packages], interrupt)
+    compile_sources([THIS_CHECKOUT], interrupt)
 
 
 def jobs_of(case: str) -> list[Job]:
     """Return the commands of a case; those that are compared follow each other."""
     if case == SCALING:
         return [FEW, MANY]
-    return [Job(program, case, rounds) for rounds in ROUNDS[case] for program in (HEARSAY, PFL)]
+    jobs = [Job(program, case, rounds) for rounds in ROUNDS[case] for program in (HEARSAY, PFL)]
+    return list(dict.fromkeys([*jobs, PFL_ON_ALL_CORES])) if case == PFL_ON_ALL_CORES.model else jobs
 
 
 def settings_of(job: Job, seed: int) -> dict[str, Any]:
@@ -148,7 +151,7 @@ def measure(jobs: Sequence[Job], args: argparse.Namespace, interrupt: Interrupt)
             usage = run_job(job, seed, args, interrupt)
             measured[job].append(usage)
             title = f"{job.program}, {job.model}, {job.clients:,} clients, {job.rounds} rounds, seed {seed}"
-            print(f"{title}: {usage}", flush=True)
+            print(f"{title}, threads {job.threads}: {usage}", flush=True)
     return measured
 
 
@@ -172,7 +175,7 @@ def run_job(job: Job, seed: int, args: argparse.Namespace, interrupt: Interrupt)
             command = [sys.executable, "-P", "-m", "coordinator", "run", FILE, f"--out={out}/run"]
             command += [f"--set={setting}" for setting in args.set]
         timed = [sys.executable, "-P", str(SUPPORT / "tree_usage.py"), "--memory", *map(str, command)]
-        variables = os.environ | {"PYTHONPATH": str(THIS_CHECKOUT), "OMP_NUM_THREADS": "1"}
+        variables = os.environ | {"PYTHONPATH": str(THIS_CHECKOUT), "OMP_NUM_THREADS": str(job.threads)}
         printed = output_of(job.program, timed, interrupt, timeout_wall_s=STUDY_WALL_S, variables=variables)
         *_, answer, usage = printed.splitlines()
         if job.program == HEARSAY:
@@ -221,7 +224,8 @@ def compare_with_pfl(model: str, measured: Repeats) -> list[Goal]:
     ]
     if model == "small_cnn":
         title = f"{model}: wall-clock time of {rounds} rounds over pfl's"
-        goals.append(Goal(title, ratio_of("wall_s", ours, theirs), MAX_WALL_RATIO))
+        ratio = max(ratio_of("wall_s", ours, usages) for usages in (theirs, measured[PFL_ON_ALL_CORES]))
+        goals.append(Goal(title, ratio, MAX_WALL_RATIO))
     if len(ours) > 1:
         own, other = ([usage.accuracy for usage in usages] for usages in (ours, theirs))
         title = f"{model}: difference of the accuracies {fmean(own):.3f} and {fmean(other):.3f} (pfl)"

@@ -9,7 +9,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir
 from dataclasses import dataclass
@@ -35,9 +35,11 @@ RELEASES = {"0.7": "aaff08b5", "0.8": "2145e48e", "0.9": "8551c0d2", "0.10": "ca
 LAST_RELEASE = list(RELEASES)[-1]
 SUPPORT = Path(__file__).resolve().parent / "support"
 OURS = "this checkout"
-SCRIPTS = {"loop": "loop script", "vmap": "vmap script"}
+SCRIPTS = {"loop": "loop script", "threads": "loop script on all cores", "vmap": "vmap script"}
 TITLES = {OURS: OURS} | {release: f"release {release}" for release in RELEASES} | SCRIPTS
 STUDY_WALL_S = 3600
+MAX_ACCURACY_LOSS = 0.02
+"""Releases may differ in their bits and their defaults, but not learn less."""
 FASHION = '[data]\nkind = "fashion_mnist"\npartition = "dirichlet"\n'
 ONE_WORKER = "resources.devices_per_process=2000"
 LARGE = "model.kind=mlp data.partition=iid data.max_test_samples=1000 training.evaluate_every=10"
@@ -68,7 +70,7 @@ class Study:
     max_cpu_ratios: Mapping[str, float]
     """Relative to each release that the study is compared with."""
     max_wall_ratio: float | None = None
-    """Relative to the loop script."""
+    """Relative to the loop script with its best number of threads."""
     measures_memory: bool = False
     max_job_gb: float | None = None
 
@@ -179,9 +181,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--references", nargs="*", choices=RELEASES, default=[LAST_RELEASE], help="(default: the last)"
     )
-    parser.add_argument(
-        "--scripts", nargs="*", choices=SCRIPTS, default=list(SCRIPTS), help="(default: both)"
-    )
+    parser.add_argument("--scripts", nargs="*", choices=SCRIPTS, default=list(SCRIPTS), help="(default: all)")
     parser.add_argument("--repeats", type=int, default=3, help="of each program (default: %(default)s)")
     parser.add_argument(
         "--release", type=parse_checkout, metavar="DIR", help="the last release's sources (default: git)"
@@ -218,7 +218,12 @@ def prepare(checkouts: Mapping[str, Path], interrupt: Interrupt, *, needs_images
     run_python(["make_data.py"], interrupt)
     if needs_images:
         run_python(["-m", "node", "--fetch", "fashion.toml"], interrupt)
-    for checkout in checkouts.values():
+    compile_sources(checkouts.values(), interrupt)
+
+
+def compile_sources(checkouts: Iterable[Path], interrupt: Interrupt) -> None:
+    """Write the bytecode of some checkouts, as an installation does."""
+    for checkout in checkouts:
         packages = [str(checkout / name) for name in ("coordinator", "hearsay", "node", "protocol")]
         run_python(["-m", "compileall", "-q", *packages], interrupt)
 
@@ -275,7 +280,8 @@ def repeat(
 def run_script(study: Study, mode: str, interrupt: Interrupt) -> Measurement:
     """Run a study with the plain script."""
     data = data_folder() / "fashion-mnist" if study.file == "fashion.toml" else "activity.npz"
-    arguments = [str(SUPPORT / "plain_study.py"), mode, str(data), *(study.script_options or "").split()]
+    how = ["loop", f"--threads={len(os.sched_getaffinity(0))}"] if mode == "threads" else [mode]
+    arguments = [str(SUPPORT / "plain_study.py"), *how, str(data), *(study.script_options or "").split()]
     printed = run_timed(SCRIPTS[mode], arguments, THIS_CHECKOUT, interrupt)
     answer, usage = map(json.loads, printed[-2:])
     return Measurement(usage["cpu_s"], usage["wall_s"], accuracy=answer["score_mean"])
@@ -289,6 +295,7 @@ def run_sweep(study: Study, program: str, checkout: Path, interrupt: Interrupt) 
         out = Path(folder, "sweep")
         arguments = ["-m", "coordinator", "sweep", study.file, *study.axes.split(), f"--out={out}"]
         arguments += [f"--jobs={study.jobs}", *(f"--set={setting}" for setting in study.settings.split())]
+        arguments.append("--set=training.evaluate=all")  # as the scripts and earlier releases do
         printed = run_timed(f"the sweep of {checkout}", arguments, checkout, interrupt, has_memory=has_memory)
         usage = json.loads(printed[-1])
         summaries = [json.loads(file.read_bytes()) for file in out.rglob("summary.json")]
@@ -330,6 +337,7 @@ def compare(name: str, measured: Mapping[str, Sequence[Measurement]], *, at_once
     study = STUDIES[name]
     ours = measured[OURS]
     goals = []
+    loop_ratios = []
     for program in (one for one in measured if one != OURS):
         pairs = list(zip(ours, measured[program], strict=True))
         cpu = median(own.cpu_s / other.cpu_s for own, other in pairs)
@@ -337,12 +345,19 @@ def compare(name: str, measured: Mapping[str, Sequence[Measurement]], *, at_once
         ratios = f"CPU {cpu:.2f}" if at_once else f"CPU {cpu:.2f}, wall clock {wall:.2f}"
         print(f"{name}, relative to {TITLES[program]}: {ratios}")
         if program in RELEASES:
-            unequal = sum(not own.parameters or own.parameters != other.parameters for own, other in pairs)
-            title = f"{name}: sweeps with other parameters than {program}"
-            goals.append(Goal(title, unequal, 0, is_required=True))
+            loss = median(other.accuracy - own.accuracy for own, other in pairs)
+            goals.append(
+                Goal(f"{name}: accuracy below that of {program}", loss, MAX_ACCURACY_LOSS, is_required=True)
+            )
             goals.append(Goal(f"{name}: CPU time over that of {program}", cpu, study.max_cpu_ratios[program]))
-        elif program == "loop" and study.max_wall_ratio is not None and not at_once:
-            goals.append(Goal(f"{name}: wall-clock time over the loop script", wall, study.max_wall_ratio))
+        elif program in ("loop", "threads"):
+            loop_ratios.append(wall)
+    hashes = {own.parameters for own in ours}
+    unequal = len(hashes) - 1 if all(hashes) else nan
+    goals.append(Goal(f"{name}: repeats with other parameters", unequal, 0, is_required=True))
+    if loop_ratios and study.max_wall_ratio is not None and not at_once:
+        title = f"{name}: wall-clock time over the faster loop script"
+        goals.append(Goal(title, max(loop_ratios), study.max_wall_ratio))
     if study.max_job_gb is not None:
         goals.append(Goal(f"{name}: memory per job [GB]", max(one.job_gb for one in ours), study.max_job_gb))
     return goals

@@ -1,6 +1,6 @@
-"""The networks of `benchmarks.cross_device`, for Fashion-MNIST; Hearsay and pfl both load this file."""
+"""Networks for Fashion-MNIST, which Hearsay and the programs that it is compared with both load."""
 
-from torch import nn
+from torch import Tensor, nn
 
 NUM_CLASSES = 10
 
@@ -23,3 +23,25 @@ def large_cnn() -> nn.Module:
     features = [nn.Conv2d(1, 32, 3), nn.ReLU(), nn.Conv2d(32, 64, 3), nn.ReLU(), nn.MaxPool2d(2)]
     head = [nn.Linear(64 * 12 * 12, 128), nn.ReLU(), nn.Dropout(0.5), nn.Linear(128, NUM_CLASSES)]
     return nn.Sequential(*features, nn.Dropout(0.25), nn.Flatten(), *head)
+
+
+class FedAvgCNN(nn.Module):
+    """The CNN of McMahan et al. (AISTATS 2017). It flattens with `view`, so it cannot run channels-last."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        layers: list[nn.Module] = []
+        for inputs, outputs in ((1, 32), (32, 64)):
+            layers += [nn.Conv2d(inputs, outputs, 5, padding=2), nn.ReLU(), nn.MaxPool2d(2)]
+        self.features = nn.Sequential(*layers)
+        self.head = nn.Sequential(nn.Linear(64 * 7 * 7, 512), nn.ReLU(), nn.Linear(512, NUM_CLASSES))
+
+    def forward(self, x: Tensor) -> Tensor:
+        """Return the logits."""
+        logits: Tensor = self.head(self.features(x).view(-1, 64 * 7 * 7))
+        return logits
+
+
+def fedavg_cnn() -> nn.Module:
+    """Return a CNN with 1,663,370 parameters."""
+    return FedAvgCNN()

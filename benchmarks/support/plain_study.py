@@ -1,4 +1,4 @@
-"""The studies of `benchmarks.studies` as a researcher would write them: on one core, and without Hearsay.
+"""The studies of `benchmarks.studies` as a researcher would write them: in one process, and without Hearsay.
 
 Networks, local steps and evaluations are those of the sweeps. The channel only loses packets, and there is no
 correction of drift, no energy, no log and no checkpoint. The mean accuracy is printed as JSON.
@@ -50,8 +50,9 @@ def main() -> None:
     parser.add_argument("--evaluate-every", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=2, help="runs on Fashion-MNIST")
     parser.add_argument("--iid", action="store_true", help="split Fashion-MNIST evenly and at random")
+    parser.add_argument("--threads", type=int, default=1)
     args = parser.parse_args()
-    torch.set_num_threads(1)
+    torch.set_num_threads(args.threads)
     torch.manual_seed(1)
     if args.model == "tutorial":
         scores = sweep_packet_loss(args)

@@ -13,16 +13,21 @@ from benchmarks.studies import OURS, SUPPORT, Measurement, compare, compare_ring
 
 def test_goals_are_medians_of_paired_ratios():
     measured = {
-        OURS: [Measurement(cpu_s, 13, job_gb, parameters="a") for cpu_s, job_gb in ((3, 1), (7, 2), (9, 1))],
-        "0.7": [Measurement(cpu_s, 1, parameters=one) for cpu_s, one in ((10, "a"), (20, "b"), (10, "a"))],
-        "0.8": [Measurement(5, 1, parameters="a")] * 3,
-        "loop": [Measurement(1, 10)] * 3,
+        OURS: [Measurement(cpu_s, 13, gb, 0.8, "a") for cpu_s, gb in ((3, 1), (7, 2), (9, 1))],
+        "0.7": [Measurement(cpu_s, 1, accuracy=0.9) for cpu_s in (10, 20, 10)],
+        "0.8": [Measurement(5, 1, accuracy=0.8)] * 3,
+        "loop": [Measurement(1, 13)] * 3,
+        "threads": [Measurement(1, 10)] * 3,
         "vmap": [Measurement(1, 1)] * 3,
     }
-    goals = [(goal.measured, goal.limit, goal.is_met) for goal in compare("clients", measured)]
-    assert goals[:4] == [(1, 0, False), (0.35, 0.38, True), (0, 0, True), (1.4, 1.03, False)]
-    assert goals[4:] == [(1.3, 1.2, False), (2, 1.5, False)]
-    assert [goal.limit for goal in compare("clients", measured, at_once=True)] == [0, 0.38, 0, 1.03, 1.5]
+    goals = [(round(goal.measured, 6), goal.limit, goal.is_met) for goal in compare("clients", measured)]
+    assert goals[:4] == [(0.1, 0.02, False), (0.35, 0.38, True), (0, 0.02, True), (1.4, 1.03, False)]
+    assert goals[4:] == [(0, 0, True), (1.3, 1.2, False), (2, 1.5, False)]
+    measured[OURS][1].parameters = "b"
+    assert [(goal.limit, goal.is_met) for goal in compare("clients", measured, at_once=True)[4:]] == [
+        (0, False),
+        (1.5, False),
+    ]
 
 
 def test_scaling_leaves_out_the_fixed_cost():
