@@ -5,6 +5,7 @@ Heavy imports stay inside the functions, since Python may restart first.
 """
 # See docs/decisions/0031-one-environment-for-every-python.md
 
+import gc
 import os
 import sys
 
@@ -13,6 +14,8 @@ from coordinator.launch.scripts.user_environment import keeping
 MAX_TMPDIR_BYTES = 71
 """Longest path of a temporary folder. The path of a Unix socket has at most 103 bytes on macOS, and
 multiprocessing appends up to 32 to that of the folder."""
+GC_OBJECTS = 50_000
+"""New objects between two collections of garbage. With Python's default, they take a fifth of all imports."""
 
 
 def main() -> None:
@@ -24,6 +27,8 @@ def main() -> None:
         sys.exit(2)
     if environment != os.environ:  # Python reads most of them only at its start
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)  # noqa: S606
+    gc.set_threshold(GC_OBJECTS)
+    from protocol.host.custom_files import custom_files
     from protocol.host.output import tolerate_lost_output
     from protocol.host.storage.user_folders import stand_in_for_account
 
@@ -31,7 +36,11 @@ def main() -> None:
     stand_in_for_account()
     from hearsay.cli.app import app
 
-    sys.exit(app())
+    try:
+        sys.exit(app())
+    finally:
+        if not custom_files:  # a user's code may rely on the last collections to close its files
+            gc.freeze()  # skips them, which saves 0.3 s
 
 
 def _environment() -> dict[str, str]:

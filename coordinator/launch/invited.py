@@ -22,11 +22,6 @@ from protocol.host.system import raise_descriptor_limit
 COORDINATOR_KEY = "coordinator.key"
 
 
-def invitations_of(experiment_file: Path) -> Path:
-    """Return the default folder for the invitations of an experiment."""
-    return experiment_file.parent / f"{experiment_file.stem}.invitations"
-
-
 def listening_address(url: str) -> tuple[str, int]:
     """Return host and port at which to listen for peers that dial a URL, perhaps through a router."""
     parts = urlsplit(url)

@@ -92,7 +92,7 @@ def write_report(outcomes: Mapping[str, Outcome], *, draws: bool) -> Summary:
         _write(summary, first.folder)
     if draws and not (is_archived and (first.folder / REPORT).exists()):
         try:
-            from coordinator.results.figures.report import draw  # matplotlib takes 0.3 s: after the run
+            from coordinator.results.figures.report import draw  # matplotlib takes 0.3 s
 
             runs = {name: outcome.history for name, outcome in outcomes.items()}
             draw(runs, first.folder / REPORT, title=summary.run_id)

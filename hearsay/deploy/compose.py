@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from coordinator.launch.containers import LISTENING, place_file
-from coordinator.launch.invited import invitations_of
 from coordinator.launch.launcher import refuse_objects
 from coordinator.launch.resources.footprint import MIB, footprint
 from coordinator.launch.scripts import container
@@ -54,6 +53,7 @@ from protocol.experiment.files.toml_file import files_read, with_files
 from protocol.experiment.sections.resources import ONLY_LISTED_GPUS
 from protocol.experiment.workers import with_worker_size, worker_size
 from protocol.host.network.addresses import PRIVATE_NETWORK
+from protocol.host.network.invitations import invitations_of
 from protocol.host.notes import note
 from protocol.wire.node_calls import Survey
 

@@ -20,7 +20,7 @@ from coordinator.launch.scripts.gpus import ScriptGpus, choose_gpus
 from coordinator.launch.scripts.process import LocalScript
 from coordinator.launch.scripts.script_processes import ScriptProcesses
 from coordinator.launch.scripts.user_environment import restored
-from coordinator.launch.scripts.user_script import EXAMPLE, UserScript, read_record
+from coordinator.launch.scripts.user_script import EXAMPLE, OUTPUTS, UserScript, read_record
 from coordinator.launch.scripts.working_folder import in_own_folder
 from coordinator.results.folder.run_folder import COMPARE
 from protocol.errors import BadInput, RunError
@@ -31,8 +31,6 @@ from protocol.host.network.keys import JoinKey, key_file
 from protocol.host.storage.run_files import EXPERIMENT, WORK
 from protocol.host.system import raise_descriptor_limit
 
-OUTPUTS = "outputs"
-"""In the run folder: a folder for the files of each copy."""
 _OF_OUTER_JOB = ("RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "HEARSAY_KEY")
 """Variables that were set for the process that starts the run, not for its devices."""
 

@@ -21,6 +21,8 @@ from protocol.experiment.checks.script import FOR_SCRIPT
 from protocol.experiment.experiment import Experiment
 
 RECORD = "command.json"
+OUTPUTS = "outputs"
+"""In the run folder: a folder for the files of each copy."""
 SOURCES = (".py", ".sh", ".toml", ".yaml", ".yml", ".json", ".ini", ".cfg", ".gin")
 """Suffixes of arguments that are code or configuration. Other files are data, or outputs of the script."""
 EXAMPLE = "-- python train.py"

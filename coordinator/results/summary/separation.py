@@ -11,8 +11,7 @@ from math import ceil, isfinite
 from typing import Literal, TypeAlias
 
 import numpy as np
-from scipy.sparse import coo_array
-from scipy.sparse.csgraph import connected_components
+import scipy  # it loads its modules on first use
 
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import LinkTotals
@@ -282,5 +281,5 @@ class Separation:
     def _labels(self, links: Iterable[Link]) -> list[int]:
         """Return the number of each device's strongly connected component."""
         a, b = np.array(list(links), dtype=np.int32).reshape(-1, 2).T
-        graph = coo_array((np.ones(len(a)), (a, b)), shape=(self._run.num_devices,) * 2)
-        return [*connected_components(graph, connection="strong")[1].tolist()]
+        graph = scipy.sparse.coo_array((np.ones(len(a)), (a, b)), shape=(self._run.num_devices,) * 2)
+        return [*scipy.sparse.csgraph.connected_components(graph, connection="strong")[1].tolist()]

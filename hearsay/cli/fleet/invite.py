@@ -88,10 +88,10 @@ def invite(
     Example: hearsay invite experiment.toml --address coordinator.example.org:7470
     """
     with report_errors(result_on_stdout=False):
-        from coordinator.launch.invited import invitations_of
         from coordinator.launch.launcher import require_zmq
         from hearsay.cli.fleet.issuing import RELAY_KEY, update_invitations
         from protocol.experiment.files.toml_file import load
+        from protocol.host.network.invitations import invitations_of
         from protocol.host.network.peer_invitations import REVOCATIONS
 
         folder = out or invitations_of(file)

@@ -14,7 +14,6 @@ from pathlib import Path
 from pydantic import JsonValue
 
 from coordinator.launch.scripts import user_script
-from coordinator.launch.scripts.launcher import OUTPUTS
 from coordinator.results.folder.run_folder import COMPARE, COPIES, has_run
 from coordinator.results.outcome import read_summary
 from coordinator.results.summary.choices import Choices
@@ -116,7 +115,7 @@ def _read(run: StudyRun, stored: Mapping[str, JsonValue]) -> StudyRun:
     files = {}
     for file in sorted({*run.folder.rglob("*.py"), *copies}):
         name = file.relative_to(run.folder)
-        if name.parts[0] not in (OUTPUTS, COMPARE):
+        if name.parts[0] not in (user_script.OUTPUTS, COMPARE):
             files[str(name)] = sha256(file.read_bytes()).hexdigest()
     if script := user_script.read_record(run.folder):
         # Hashes identify these files, whose paths change when the project moves.

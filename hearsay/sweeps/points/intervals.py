@@ -10,7 +10,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from math import floor, fsum, isfinite, log10, nan, sqrt
 
-from scipy.special import stdtrit
+import scipy  # it loads its modules on first use
 
 CONFIDENCE = 0.95
 ROUNDING = 1e-9
@@ -57,7 +57,7 @@ def estimate(values: Collection[float], *, confidence: float = CONFIDENCE) -> Es
     if n == 1:
         return Estimate(mean, None, n)
     std = sqrt(fsum((value - mean) ** 2 for value in values) / (n - 1))
-    t = float(stdtrit(n - 1, (1 + confidence) / 2))
+    t = float(scipy.special.stdtrit(n - 1, (1 + confidence) / 2))
     return Estimate(mean, t * std / sqrt(n), n)
 
 

@@ -4,13 +4,15 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from time import time_ns
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from coordinator.control.recorder import View
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.summary.summary import Summary
 from hearsay.sweeps.points.inputs import find_inputs
 from protocol.experiment.experiment import Experiment
+
+if TYPE_CHECKING:  # readers of results do not load the server
+    from coordinator.control.recorder import View
 
 
 @dataclass(frozen=True)
@@ -50,7 +52,7 @@ class Result:
 class Watcher(Protocol):
     """Displays the progress of a list of runs; `watch` is called in the thread of the run."""
 
-    def watch(self, point: Point) -> AbstractContextManager[View]:
+    def watch(self, point: Point) -> "AbstractContextManager[View]":
         """Create the view of a run that starts."""
 
     def say(self, line: str) -> None:

@@ -1,12 +1,14 @@
 """Counts the floating-point operations of matrix products, convolutions, attention and recurrent layers."""
 
+import sys
 from collections.abc import Callable
 from functools import partial
+from inspect import unwrap
 from math import prod
 from typing import Any
 
 import torch
-from torch.utils.flop_counter import FlopCounterMode
+from torch.utils.flop_counter import FlopCounterMode, _FlopCounterMode
 
 from protocol.experiment.cycles import FLOPS_PER_PARAMETER
 
@@ -18,9 +20,20 @@ def estimate_flops(module: torch.nn.Module) -> float:
 
 def count_flops(work: Callable[[], object]) -> int:
     """Return the operations of a call, by torch's counter."""
-    with create_counter() as counter:
+    counter = create_counter()
+    with counter if "torch._dynamo" in sys.modules else _WithoutCompiler(counter):
         work()
     return int(counter.get_total_flops())
+
+
+class _WithoutCompiler(_FlopCounterMode):  # type: ignore[no-untyped-call]
+    """torch's counter without its guard against compiled models, whose import takes a second."""
+
+    __torch_dispatch__ = unwrap(_FlopCounterMode.__torch_dispatch__)
+
+    @classmethod
+    def _should_skip_dynamo(cls) -> bool:
+        return False
 
 
 def create_counter() -> FlopCounterMode:

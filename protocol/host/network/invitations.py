@@ -151,3 +151,8 @@ class CoordinatorKey(SecretFile):
 
 
 _KINDS = (Invitation.KIND, PEER_INVITATION, RelayKey.KIND, CoordinatorKey.KIND)
+
+
+def invitations_of(experiment_file: Path) -> Path:
+    """Return the default folder for the invitations of an experiment."""
+    return experiment_file.parent / f"{experiment_file.stem}.invitations"

@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
 
 PROBE = """\
@@ -28,3 +29,20 @@ def test_forked_processes_import_nothing_more():
         [sys.executable, "-c", PROBE], capture_output=True, text=True, timeout=RUN_WALL_S, check=True
     )
     assert done.stdout.split() == ["node.__main__", "1", "True"]
+
+
+BUILT_IN_RUNS = """\
+import sys
+from tests.support.rehearsal import experiment_of, rehearse
+
+for optimiser in ("sgd", "adamw"):
+    settings = {"training": {"optimiser": optimiser}, "device": {"cycles_per_sample": "auto"}}
+    rehearse(experiment_of(devices=2, rounds=1, **settings))
+print("torch._dynamo" in sys.modules)
+"""
+
+
+@pytest.mark.processes
+def test_built_in_components_need_no_compiler():
+    command = [sys.executable, "-c", BUILT_IN_RUNS]
+    assert subprocess.check_output(command, cwd=ROOT, text=True, timeout=RUN_WALL_S) == "False\n"

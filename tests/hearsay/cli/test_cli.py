@@ -282,6 +282,11 @@ def test_help_imports_no_heavy_packages():
     assert hearsay("--help").returncode == 0
 
 
+def test_readers_of_results_import_no_server_and_no_graphs():
+    modules = ", ".join(f"hearsay.sweeps.analysis.{name}" for name in ("means", "export", "curves_figure"))
+    assert not {"torch", "networkx", "zmq"} & loaded_by(modules)[0]
+
+
 def test_imports_of_forked_device_bench_and_run():
     device, bench, run = loaded_by(
         "coordinator.__main__, coordinator.launch.local",

@@ -1,5 +1,7 @@
 """Counted operations against closed forms, and the joules that follow from them."""
 
+from types import SimpleNamespace
+
 import pytest
 import torch
 from torch import nn
@@ -25,7 +27,9 @@ from tests.support.rehearsal import experiment_of, rehearse
     ],
     ids=["depthwise", "transposed", "LSTM", "attention"],
 )
-def test_a_step_has_six_operations_for_each_product(layer, shape, products):
+@pytest.mark.parametrize("modules", [{}, {"torch._dynamo": torch}], ids=["alone", "beside the compiler"])
+def test_a_step_has_six_operations_for_each_product(monkeypatch, modules, layer, shape, products):
+    monkeypatch.setattr("node.learning.model.flops.sys", SimpleNamespace(modules=modules))
     x = torch.ones(shape, requires_grad=True)
     assert count_flops(lambda: layer(x).sum().backward()) == 6 * products
 
