@@ -3,10 +3,17 @@
 The coordinator plans an epoch from the reports of all devices: link costs, tree, ring, and the table of
 alternatives. If the reported SNRs change much from one report to the next, it plans a second time, for mean
 links. A decision is everything that a device plans in one round.
+
+With --graphs, it compares the CPU time of `hearsay plan` for 1,000 devices on changing graphs and on a ring.
 """
 
 import argparse
 import json
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
 from statistics import median
 from time import perf_counter
 from typing import Literal
@@ -37,6 +44,21 @@ DEVIATIONS_DB = {"a channel that holds": 2.0, "a channel that does not": 12.0}
 ROUNDS = 1000
 LIMIT_EPOCH_S = 0.050
 LIMIT_DECISION_S = 0.001
+LIMIT_OVER_RING = 1.5
+LARGE = """\
+devices = 1000
+rounds = 30
+data = { kind = "synthetic", num_samples = 20000 }
+model = { kind = "mlp", hidden = [] }
+radio = { kind = "ideal" }
+"""
+GRAPHS = {
+    "ring": ("graph.kind=ring",),
+    "random pairs": ("graph.kind=random_pairs",),
+    "random neighbours": ("graph.kind=random_neighbours", "graph.fanout=1"),
+    "moving in range": ("graph.kind=in_range", "graph.range_m=2.2", "mobility.kind=random_waypoint"),
+}
+"""None has more links in a round than the ring."""
 
 
 def main() -> None:
@@ -45,7 +67,10 @@ def main() -> None:
     parser.add_argument("--devices", type=int, default=100, help="devices (default: %(default)s)")
     parser.add_argument("--repeats", type=int, default=20, help="epochs of each kind (default: %(default)s)")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
+    parser.add_argument("--graphs", action="store_true", help="compare whole plans of large graphs instead")
     args = parser.parse_args()
+    if args.graphs:
+        judge(graph_goals())
     measured = {
         f"epoch, {access}, {channel}": (
             epoch_s(experiment_of(args.devices, access), deviation_db, args.repeats),
@@ -63,6 +88,30 @@ def main() -> None:
         print(f"{args.devices} devices, complete graph, {NUM_VALUES:,} parameters, medians")
     goals = (Goal(f"{name}, ms", 1e3 * took_s, 1e3 * limit_s) for name, (took_s, limit_s) in measured.items())
     judge(goals, as_json=args.json)
+
+
+def graph_goals() -> list[Goal]:
+    """Plan each graph three times in turn, and return the median CPU times over that of the ring."""
+    print(environment())
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder) / "large.toml"
+        file.write_text(LARGE, encoding="utf-8")
+        repeats = [{name: plan_cpu_s(file, settings) for name, settings in GRAPHS.items()} for _ in range(3)]
+    cpu_s = {name: median(repeat[name] for repeat in repeats) for name in GRAPHS}
+    print(", ".join(f"{name} {took_s:.1f} s" for name, took_s in cpu_s.items()))
+    ring_s = cpu_s.pop("ring")
+    return [
+        Goal(f"plan, {name} over a ring", took_s / ring_s, LIMIT_OVER_RING) for name, took_s in cpu_s.items()
+    ]
+
+
+def plan_cpu_s(file: Path, settings: tuple[str, ...]) -> float:
+    """Return the CPU time of `hearsay plan` with its child processes [s]."""
+    command = [sys.executable, "-m", "coordinator", "plan", str(file), *(f"--set={one}" for one in settings)]
+    before = os.times()
+    subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+    after = os.times()
+    return after.children_user + after.children_system - before.children_user - before.children_system
 
 
 def experiment_of(num_devices: int, access: Literal["tdma", "parallel"]) -> Experiment:

@@ -123,7 +123,9 @@ class Recorder:
         if point.continues:  # the log has it from the first start
             self._view.show(started)
             point = replace(point, rounds=self._roster.first_round)
-            self.note(point.resumed(pids=started.pids, absent=started.absent, processors=started.processors))
+            resumed = point.resumed(pids=started.pids, absent=started.absent, processors=started.processors)
+            has_new_edges = started.links_change and started.edges != self._folder.history.started.edges
+            self.note(resumed.model_copy(update={"edges": started.edges}) if has_new_edges else resumed)
             if self._launcher_warnings:
                 self.note(Warned(device=min(ready), warnings=self._launcher_warnings))
             self._resumed = {

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from math import comb
 
 import networkx as nx
 import numpy as np
@@ -10,7 +11,13 @@ from scipy.sparse import csr_array, diags_array
 from scipy.sparse.csgraph import connected_components
 
 from coordinator.network.custom_graph import can_vary
-from coordinator.network.graphs import DeviceGraph, given_edges, placed, with_repair_of
+from coordinator.network.graphs import (
+    DeviceGraph,
+    given_edges,
+    placed,
+    require_memory_for_links,
+    with_repair_of,
+)
 from coordinator.network.mixing_matrix import SparseFloats
 from coordinator.network.stability.convergence import (
     MIN_ROUNDS,
@@ -26,7 +33,8 @@ from protocol.errors import BadInput
 from protocol.experiment.checks.changing import is_endless
 from protocol.experiment.experiment import Experiment
 from protocol.topology.given import GivenEdge
-from protocol.topology.links import Links
+from protocol.topology.links import Links, distinct_pairs
+from protocol.topology.places import mean_snrs_vary
 from protocol.topology.topology import Topology
 
 FIRST_ROUNDS = 256
@@ -35,6 +43,8 @@ MAX_ROUNDS = 2048
 """Most rounds of a longer run that plans look at."""
 MAX_LINKS = 2**22
 """Links of all sampled rounds, from which on no further round is sampled."""
+MAX_FULLY_LINKED = 64
+"""Most devices that keep links which no round uses. These cost little, and let any device restart another."""
 _NUM_REPEATED = 4
 
 
@@ -50,6 +60,9 @@ class Rounds:
     """The edges of a user's fixed graph, if they have weights or directions."""
     fixed: Links | None = None
     """With the user's weights or directions: the links of a round in which all take part, if they stay."""
+    omits_unused: bool = False
+    """Whether any two devices may meet, but the graph has only the links of this run. Slots and bands are
+    still those of all pairs, since more rounds must not change the earlier ones."""
 
     @cached_property
     def mean_weights(self) -> SparseFloats:
@@ -97,7 +110,7 @@ def mixing_of(rounds: tuple[Links, ...]) -> SparseFloats:
 
 
 def sample_rounds(experiment: Experiment, fixed: "DeviceGraph | None") -> tuple[DeviceGraph, Rounds]:
-    """Return the graph of all possible links, and the first rounds; raises BadInput.
+    """Return the graph of all links that the run may use, and the first rounds; raises BadInput.
 
     fixed: the graph, if it changes only by sleep or absence. If devices move, `distance_m` of a link is the
     mean over the rounds that use it; of a link that none uses, the mean over all that are used.
@@ -120,7 +133,13 @@ def sample_rounds(experiment: Experiment, fixed: "DeviceGraph | None") -> tuple[
         num_links += len(links.senders)
     if experiment.graph.changes:
         _check_repeatable(experiment, topology, rounds[:_NUM_REPEATED])
-    graph = placed(first_m, topology.source.possible().tolist())
+    of_run, pairs = tuple(rounds[: experiment.rounds]), topology.source.possible()
+    omits_unused = fixed is None and len(pairs) == comb(n, 2) and len(of_run) == experiment.rounds
+    omits_unused &= n > MAX_FULLY_LINKED and not _needs_unused_links(experiment)
+    if omits_unused:
+        pairs = distinct_pairs(np.concatenate([links.pairs for links in of_run]), n)
+    require_memory_for_links(experiment, len(pairs))
+    graph = placed(first_m, pairs.tolist())
     if fixed is not None:
         graph = with_repair_of(graph, fixed)
     if experiment.mobility.kind != "none" and uses.any():
@@ -135,7 +154,15 @@ def sample_rounds(experiment: Experiment, fixed: "DeviceGraph | None") -> tuple[
             check_matrix(matrix_of(steady, experiment), experiment)
         if steady is None or experiment.graph.sleep_share:
             check_rounds(rounds, experiment)
-    return graph, Rounds(tuple(rounds[:num_typical]), tuple(rounds[: experiment.rounds]), given, steady)
+    return graph, Rounds(tuple(rounds[:num_typical]), of_run, given, steady, omits_unused)
+
+
+def _needs_unused_links(experiment: Experiment) -> bool:
+    """Return whether a run depends on links that none of its planned rounds has."""
+    sends_between_rounds = experiment.has_collective_calls or experiment.has_late_devices
+    chooses_among_all = experiment.has_decisions or experiment.aggregation.method == "sparseloco"
+    fits_worst_link = experiment.radio.rate == "adaptive" and not mean_snrs_vary(experiment)
+    return sends_between_rounds or chooses_among_all or fits_worst_link or experiment.training.is_fitted
 
 
 def _has_same_edges(topology: Topology, rounds: list[Links], experiment: Experiment) -> bool:

@@ -22,6 +22,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import clusters_of
 from protocol.experiment.placement import first_places_m
 from protocol.experiment.sections.graph import Graph
+from protocol.host.memory import require_free_memory
 from protocol.radio.replay import Tracks
 from protocol.random_streams import Purpose, sub_seed
 from protocol.redraws import are_rare, redraw_seed
@@ -29,6 +30,8 @@ from protocol.topology.given import GivenEdge, splits_weights
 
 DeviceGraph: TypeAlias = "nx.Graph[int]"
 
+LINK_BYTES = 1200
+"""Memory of the coordinator for a link of the graph, measured on a complete graph."""
 # About every other random regular graph meets the Ramanujan bound.
 _MAX_DRAWS = 100
 _RANDOM_EDGES = ("erdos_renyi", "watts_strogatz")
@@ -161,6 +164,19 @@ def _repaired(
         network = placed(own_m, [*network.edges, *links])
         network.graph[_REPAIR] = f"{fault}, so it gets {describe_links(network, links)}"
     return network
+
+
+def require_memory_for_links(experiment: Experiment, num_links: int) -> None:
+    """Raise BadInput if a graph with so many links cannot fit; warn if it may not.
+
+    A graph consists of small objects. No allocation of them fails: the system kills the coordinator instead.
+    """
+    kind = short(experiment.graph.kind)
+    require_free_memory(
+        num_links * LINK_BYTES,
+        f"graph.kind = {kind}: {num_links:,} links among {experiment.devices:,} devices",
+        "use fewer devices, or a graph with fewer links",
+    )
 
 
 def placed(positions_m: Floats, edges: Iterable[Sequence[int]]) -> DeviceGraph:

@@ -63,7 +63,8 @@ class Network:
     `packet_loss` (expected share of full packets that fail at one attempt) and `slowest` (slowest modulation
     that the other end chooses, except in the deepest fades).
     `weights`: the mixing matrix, shape (n, n). `colours`: the slot of each device.
-    `rounds`: None unless links change; then `graph` has all possible links, and `weights` are means.
+    `rounds`: None unless links change; then `graph` has all links that the run may use, and `weights` are
+    means.
     """
 
     graph: DeviceGraph
@@ -131,7 +132,9 @@ class Network:
 
     @cached_property
     def max_degree(self) -> int:
-        """Number of neighbours of the device with the most."""
+        """Number of neighbours of the device with the most, including links that the graph omits."""
+        if self.rounds and self.rounds.omits_unused:
+            return len(self.graph) - 1
         return max(dict(self.graph.degree).values(), default=0)
 
     @cached_property
@@ -178,7 +181,7 @@ def lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...] = ()) -
 
 
 def links_of(experiment: Experiment) -> tuple[DeviceGraph, Rounds | None]:
-    """Return all possible links, and the first rounds if links change; custom components must be loaded."""
+    """Return the graph, and the first rounds if links change; custom components must be loaded."""
     if not experiment.links_change:
         return graph_of(experiment), None
     return sample_rounds(experiment, None if experiment.graph.has_edges_by_round else graph_of(experiment))
@@ -201,7 +204,7 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
         weights = rounds.mean_weights
         check_changing_outer_steps(rounds.typical, experiment)
     radio = experiment.radio
-    colours, interference = _colour(experiment, graph)
+    colours, interference = _colour(experiment, graph, rounds)
     noise_rise_db = np.zeros((graph.number_of_edges(), 2))
     if interference and not radio.has_custom_channel:
         noise_rise_db = interference.noise_rise_db(colours, graph.edges)
@@ -292,7 +295,9 @@ def _mixing_links(experiment: Experiment, graph: DeviceGraph) -> DeviceGraph:
     return backhaul
 
 
-def _colour(experiment: Experiment, graph: DeviceGraph) -> tuple[tuple[int, ...], Interference | None]:
+def _colour(
+    experiment: Experiment, graph: DeviceGraph, rounds: Rounds | None
+) -> tuple[tuple[int, ...], Interference | None]:
     """Return the colour of each device, and the interference relative to the noise in the band of a link.
 
     If each colour is a part of the band, more colours mean narrower parts. A narrower part has less noise and
@@ -301,6 +306,8 @@ def _colour(experiment: Experiment, graph: DeviceGraph) -> tuple[tuple[int, ...]
     if experiment.aggregation.kind == "server":  # a cluster shares a slot, in which each device has a turn
         slots = {device: cluster[0] for cluster in clusters_of(experiment) for device in cluster}
         return tuple(slots[device] for device in range(len(slots))), None
+    if rounds and rounds.omits_unused:  # any two devices may meet, so none share a slot
+        return tuple(range(len(graph))), None
     radio, colours = experiment.radio, distance_two_colouring(graph)
     interference = slot_interference(experiment, graph)
     if interference is None:

@@ -175,10 +175,9 @@ class SyncInbox:
 
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
-        for device, last_round in state["last_rounds"].items():
-            sender = self._senders[device]
-            sender.last_round = last_round
-            if state["round"] > last_round:
+        for device, sender in self._senders.items():
+            sender.last_round = state["last_rounds"].get(device, sender.last_round)
+            if device in state["last_rounds"] and state["round"] > sender.last_round:
                 self._end_after_last_round(sender)
 
     def expect(self, scheduled: Mapping[int, PartFormat], *, since: int = 0) -> None:

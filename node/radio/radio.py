@@ -9,6 +9,7 @@ from functools import cache
 from math import inf, isnan
 from typing import Any
 
+from node.host.turns import current_turn, once
 from node.learning.training import Trained
 from node.radio.analog_log import AnalogLog
 from node.radio.harvest import create_battery
@@ -105,9 +106,9 @@ class RadioState:
             )
             self.refresh_grid = replace(self.grid, access=in_packets)
         self.links_change = experiment.links_change
-        self.topology = (
-            Topology(experiment, start.edges, start.replay, start.given_edges) if self.links_change else None
-        )
+        given_graph = start.edges, start.replay, start.given_edges
+        is_shared = current_turn() is not None
+        self.topology = once(Topology, experiment, *given_graph, is_shared) if self.links_change else None
         self._upcoming = UpcomingLinks(experiment, self.topology, device) if self.topology else None
         weights = {} if self.links_change else dict(sorted((n.device, n.weight) for n in start.neighbours))
         self._accomplices = _analog_accomplices(experiment, device)

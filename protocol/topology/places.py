@@ -1,5 +1,7 @@
 """Where all devices are in a round."""
 
+from functools import lru_cache
+
 import numpy as np
 
 from protocol.arrays import Floats
@@ -23,11 +25,11 @@ def mean_snrs_vary(experiment: Experiment) -> bool:
 class Places:
     """The positions of all devices. It calls no code of users; ascending rounds are the fastest."""
 
-    def __init__(self, experiment: Experiment, replay: Replay | None = None) -> None:
-        """Take the positions from replay if the experiment has a trace of them."""
+    def __init__(self, experiment: Experiment, replay: Replay | None = None, *, num_kept: int = 1) -> None:
+        """Take the positions from replay if the experiment has a trace; keep those of num_kept rounds."""
         area_m, seed, mobility = experiment.graph.area_m, experiment.seed, experiment.mobility
         self._tracks = Tracks(replay, experiment.devices) if replay and mobility.kind == "trace" else None
-        self._round = 0
+        self._kept_m = lru_cache(num_kept)(self._find_m)
         self._places_m = (
             self._tracks.places_m(0) if self._tracks else first_places_m(area_m, experiment.devices, seed)
         )
@@ -44,8 +46,9 @@ class Places:
 
     def points_m(self, round_: int) -> Floats:
         """Return the same with a third column if a trace has heights; distances follow from these."""
-        if self._tracks and round_ != self._round:
-            self._round, self._places_m = round_, self._tracks.places_m(round_)
-        elif self._walks and round_ != self._round:
-            self._round, self._places_m = round_, np.array([walk.place_m(round_) for walk in self._walks])
-        return self._places_m
+        return self._kept_m(round_)
+
+    def _find_m(self, round_: int) -> Floats:
+        if self._tracks:
+            return self._tracks.places_m(round_)
+        return np.array([walk.place_m(round_) for walk in self._walks]) if self._walks else self._places_m

@@ -79,12 +79,18 @@ class InRange(EdgeSource):
     def __init__(self, num_devices: int, places: Places, range_m: float) -> None:
         super().__init__(num_devices)
         self._places, self._range_m = places, range_m
-        self._a, self._b = np.triu_indices(num_devices, 1)
 
     def edges(self, round_: int) -> Edges:
-        """Return the pairs in range."""
-        a, b = self._a, self._b
-        squares_m2 = sum((axis_m[a] - axis_m[b]) ** 2 for axis_m in self._places.points_m(round_).T)
+        """Return the pairs in range. Each device is compared only with those that follow it closely in x."""
+        # A k-d tree would add the import of scipy.spatial to the start of every device.
+        points_m = self._places.points_m(round_)
+        order = points_m[:, 0].argsort()
+        x_m, ranks = points_m[order, 0], np.arange(self.num_devices)
+        ends = np.searchsorted(x_m, x_m + 1.001 * self._range_m, side="right")  # with a margin for rounding
+        counts = ends - ranks - 1
+        followers = np.arange(counts.sum()) + np.repeat(ends - counts.cumsum(), counts)
+        a, b = np.repeat(order, counts), order[followers]
+        squares_m2 = sum((axis_m[a] - axis_m[b]) ** 2 for axis_m in points_m.T)
         near = np.flatnonzero(squares_m2 <= self._range_m**2)
         return Edges(np.stack((a[near], b[near]), axis=1))
 

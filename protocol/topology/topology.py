@@ -1,6 +1,7 @@
 """The links of every round of an experiment: its edges, without sleeping and absent devices, with weights."""
 
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 
 import numpy as np
 
@@ -24,6 +25,9 @@ from protocol.topology.sources import (
     RandomPairs,
 )
 
+_SHARED_PLACES, _SHARED_LINKS = 256, 8
+"""Rounds that a worker keeps, since its devices may be in different ones. Earlier places cost most."""
+
 
 class Topology:
     """The same on every device and on the coordinator. Ascending rounds are the fastest."""
@@ -34,27 +38,27 @@ class Topology:
         fixed: Iterable[tuple[int, int]] = (),
         replay: Replay | None = None,
         given: Sequence[GivenEdge] = (),
+        is_shared: bool = False,
     ) -> None:
         """Take as fixed the edges of a graph that changes only by sleep or absence.
 
         With contacts they are all pairs that may meet. replay: contacts or positions of a trace.
         given: the same fixed edges with the user's weights or directions, if they have any.
+        is_shared: whether all devices of a worker use it.
         """
         self._experiment = experiment
-        self.places = Places(experiment, replay)
+        self.places = Places(experiment, replay, num_kept=_SHARED_PLACES if is_shared else 1)
         self.source = (
             Given(experiment.devices, Edges.of(given))
             if given
             else _source(experiment, self.places, fixed, replay)
         )
         self._absences = Absences(replay or Replay())
-        self._newest: tuple[int, Links] | None = None
+        self._kept = lru_cache(_SHARED_LINKS if is_shared else 1)(self._links)
 
     def at(self, round_: int) -> Links:
         """Return the rows of all devices in a round; raises BadInput for a bad result of an own function."""
-        if self._newest is None or self._newest[0] != round_:
-            self._newest = round_, self._links(round_)
-        return self._newest[1]
+        return self._kept(round_)
 
     def with_all(self, round_: int) -> Links:
         """Return the rows of a round as if no device slept or was absent."""

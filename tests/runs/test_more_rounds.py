@@ -166,3 +166,18 @@ def test_a_recipe_may_have_more_rounds_than_were_asked_for(finished, capsys):
     file.write_text('recipe = ["rounds=100"]\n' + file.read_text())
     assert [has_enough_rounds(finished, rounds) for rounds in (5, 60, 101)] == [False, True, False]
     assert "none are added" in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_large_moving_graph_gets_the_links_of_its_new_rounds(shell, whole_run, tmp_path):
+    """The devices of a worker also share their topology."""
+    moving = ("devices=66", "data.min_samples_per_device=1", "graph.range_m=15", "mobility.round_s=10")
+    out = shutil.copytree(
+        whole_run(*moving, "rounds=2", "resources.devices_per_process=66").out, tmp_path / "a"
+    )
+    code, _, stderr = shell("resume", out, "--rounds", 4, "--no-figure")
+    assert code == 0, stderr
+    whole = whole_run(*moving, "rounds=4", "resources.devices_per_process=33").out
+    assert_same(out, whole)
+    assert len(events(out, "started")[0]["edges"]) < len(events(whole, "started")[0]["edges"])
+    pd.testing.assert_frame_equal(hearsay.load(out).links, hearsay.load(whole).links)

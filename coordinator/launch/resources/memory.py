@@ -21,6 +21,7 @@ from coordinator.launch.resources.workers import (
     why_own_processes,
 )
 from coordinator.launch.trials import Trials
+from coordinator.network.graphs import require_memory_for_links
 from protocol.components.loader import short
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
@@ -36,8 +37,6 @@ LARGE_FLEET = 100
 """Devices from which the memory of their processes matters."""
 MANY_DEVICES = 20
 """Devices from which a run suggests workers, if they outnumber the cores."""
-LINK_BYTES = 1200
-"""Memory of the coordinator for a link of the graph, measured on a complete graph."""
 
 
 def why_no_processes(experiment: Experiment, sizes: Sizes | None, gpus: Sequence[Gpu] = ()) -> str:
@@ -126,16 +125,8 @@ def require_memory_for_trace(experiment: Experiment) -> None:
 
 
 def require_memory_for_graph(experiment: Experiment) -> None:
-    """Raise BadInput if the graph cannot fit; warn if it may not.
-
-    A graph consists of small objects. No allocation of them fails: the system kills the coordinator instead.
-    """
-    num_links = _expected_links(experiment)
-    require_free_memory(
-        num_links * LINK_BYTES,
-        f"graph.kind = {experiment.graph.kind}: {num_links:,} links among {experiment.devices:,} devices",
-        "use fewer devices, or a graph with fewer links",
-    )
+    """Raise BadInput if the graph cannot fit; warn if it may not. Changing graphs count their own links."""
+    require_memory_for_links(experiment, _expected_links(experiment))
 
 
 def _expected_links(experiment: Experiment) -> int:

@@ -151,6 +151,8 @@ class History(Attendance):
             case Resumed():
                 self.incarnations.clear()
                 self.pids = list(event.pids)
+                if event.edges:
+                    self._started = self.started.model_copy(update={"edges": event.edges})
             case Joined():
                 self.arrivals[event.device] = self.num_rounds
                 self.incarnations[event.device], self.pids[event.device] = event.incarnation, event.pid

@@ -151,6 +151,8 @@ class Resumed(Message):
     """Devices without which the run continues, until they join."""
     processors: tuple[str, ...] = ()
     """Where the model of each device is from now on; empty in logs before format 10."""
+    edges: tuple[Edge, ...] = ()
+    """If more rounds have changed the links of a changing graph: they replace those of `Started`."""
 
 
 class Consensus(Message):

@@ -132,7 +132,7 @@ class Separation:
             pairs = [pair for pair in pairs if self.lost.intersection(pair)]
         elif experiment.graph.is_custom and experiment.graph.changes and not self._policy_selects:
             pairs = []  # it may isolate devices on purpose
-        elif experiment.graph.kind in MEETINGS:  # possible links need not connect such a graph
+        elif experiment.graph.kind in (*MEETINGS, "random_pairs", "random_neighbours"):  # may be unconnected
             pairs += [(0, device) for device in range(1, self._run.num_devices)]
         return self._working | tried | {*pairs} | {(b, a) for a, b in pairs}
 

@@ -14,6 +14,7 @@ do not, it keeps all slots, and devices first announce in a header each whether 
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import lru_cache
 from math import isnan, nan
 from typing import NamedTuple
 
@@ -202,6 +203,7 @@ def turns_of(links: Links, device: int) -> list[int]:
     return [*np.bincount(pairs[pairs[:, ::-1] < device], minlength=len(links.awake)).tolist()]
 
 
+@lru_cache(maxsize=2)  # the devices of a worker ask for the same links
 def two_hop_colours(links: Links) -> list[int]:
     """Return a colour for each device, so that those at most two hops apart differ; most links come first."""
     partners: list[list[int]] = [[] for _ in links.awake]

@@ -9,7 +9,7 @@ import torch
 
 import hearsay
 from coordinator.launch.resources import memory
-from coordinator.network.graphs import graph_of
+from coordinator.network.graphs import LINK_BYTES, graph_of
 from protocol.errors import EXIT_BAD_INPUT, BadInput
 from protocol.host.out_of_memory import CAUSES, explaining_out_of_memory
 from tests.support.runs import RUN_WALL_S, end_session
@@ -78,7 +78,7 @@ def test_graph_is_refused_before_it_is_built(small, monkeypatch, graph):
     settings = {"devices": 100, "graph.kind": graph, "data.min_samples_per_device": 1}
     settings |= {"geometric": {"graph.area_m": 100, "graph.radius_m": 50}}.get(graph, {})
     experiment = hearsay.load_experiment(small, settings)
-    needed = memory.LINK_BYTES * graph_of(experiment).number_of_edges()
+    needed = LINK_BYTES * graph_of(experiment).number_of_edges()
     monkeypatch.setattr("protocol.host.memory.free_memory_bytes", lambda: needed)
     memory.require_memory_for_graph(experiment)
     monkeypatch.setattr("protocol.host.memory.free_memory_bytes", lambda: needed // 2)
