@@ -15,7 +15,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import without_inactive
 from protocol.experiment.files.resolve import parse
-from protocol.experiment.participation import num_clients, num_training
+from protocol.experiment.participation import num_clients, num_training, with_counted_clients
 
 CENTRALIZED = "centralized"
 KEPT = {
@@ -65,6 +65,7 @@ def centralized(experiment: Experiment, num_samples: Sequence[int]) -> Experimen
     if experiment.data.clients:  # devices report only the size of the mean client
         fetch(experiment)
         num_samples = [sum(row) for row in describe(experiment).samples_per_class]
+        experiment = with_counted_clients(experiment, len(num_samples))
     table = experiment.model_dump(include=KEPT) | {"devices": 1, "aggregation": {"kind": "none"}}
     table["data"] |= {"partition": "iid", "options": _options_of_data(experiment)}
     table["data"] |= {"allow_new_rows": False, "clients": 0}

@@ -61,7 +61,7 @@ from protocol.experiment.cycles import with_flops
 from protocol.experiment.evaluation import evaluates_mean, is_evaluated_throughout
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
-from protocol.experiment.participation import learners
+from protocol.experiment.participation import learners, with_counted_clients
 from protocol.experiment.sized import with_sizes
 from protocol.host.downloading import FETCHES
 from protocol.host.notes import say, warn
@@ -237,6 +237,7 @@ def _join_run(
         heartbeats=heartbeats,
         processor=name_processors([learner.model.x.device]),
         num_samples=num_samples,
+        num_clients=len(data.share.clients.parts) if data.share.clients else 0,
         update_weight=data.share.weight,
         num_test=len(data.share.test),
         fingerprint=data.summary.fingerprint,
@@ -276,7 +277,7 @@ def _create_training(participant: Participant, learner: _Learner) -> LocalTraini
         return StandInTraining(
             trainer=learner.trainer,
             averager=participant.averager,
-            experiment=experiment,
+            experiment=with_counted_clients(experiment, learners(experiment).start + len(clients.parts)),
             device=device,
             clients=clients,
         )

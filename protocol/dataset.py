@@ -6,6 +6,8 @@ from typing import Any
 
 import numpy.typing as npt
 
+USE_A_FUNCTION = "`hearsay docs data` has short functions for the data of TFF, FedML, PFLlib and Flower"
+
 
 @dataclass(frozen=True, eq=False)
 class Dataset:
@@ -28,7 +30,8 @@ class Dataset:
     """The group of each sample of `x`, such as a person or a place, for `data.partition` and
     `data.test_by`."""
     test_groups: npt.ArrayLike | None = None
-    """The group of each sample of `test_x`. A run warns of groups that are in both sets."""
+    """The group of each sample of `test_x`. A run warns of groups that are in both sets, unless each
+    group is a client."""
     collate: Callable[[list[Any]], Any] | None = None
     """A function that combines items into a batch, like PyTorch's `collate_fn`. It returns (inputs, labels),
     or a dict with labels."""

@@ -58,6 +58,8 @@ def partition(
     remember: spares other processes a long search for Dirichlet shares.
     """
     num_devices -= num_empty
+    if data.clients == "all" and groups is not None:
+        num_devices = max(num_devices, len(np.unique(groups)))
     check_num_samples(len(labels), num_devices, data)
     num_moved = 0
     if data.partition in ("dirichlet", "quantity"):
@@ -130,7 +132,7 @@ def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
 
 def _or_clients(data: Data) -> str:
     """Return a clause for error messages that also advises fewer `data.clients`, if that is set."""
-    return f", or lower data.clients (now {data.clients})" if data.clients else ""
+    return f", or lower data.clients (now {data.clients})" if data.clients not in (0, "all") else ""
 
 
 def can_partition(groups: Indices, num_devices: int, data: Data, seed: int) -> bool:
@@ -166,10 +168,10 @@ def _by_group(
     sizes = np.bincount(groups)
     num_groups = np.count_nonzero(sizes)
     if num_groups < num_devices:
+        holders, key = ("devices", "devices") if data.clients in (0, "all") else ("clients", "data.clients")
         raise BadInput(
-            f"data.partition = groups: {num_groups} groups are too few for "
-            f"{num_devices} {data.holder}s; lower {'data.clients' if data.clients else 'devices'}, or mix "
-            "the groups with data.partition = iid"
+            f"data.partition = groups: {num_groups} groups are too few for {num_devices} {holders}; "
+            f"lower {key}, or mix the groups with data.partition = iid"
         )
     order = np.arange(len(sizes)) if num_groups == num_devices else rng.permutation(len(sizes))
     owner, held = np.zeros(len(sizes), dtype=np.int64), np.zeros(num_devices, dtype=np.int64)

@@ -55,7 +55,7 @@ def run_document(id_: str, follower: Follower) -> Object:
         "reading": follower.reading,
         "rounds": 0,
         "rounds_planned": experiment.planned_rounds if experiment else None,
-        "clients": experiment.data.clients if experiment else 0,
+        "clients": record.history.started.clients if record else 0,
         "settings": setting_rows(experiment) if experiment else (),
         "score": Score(),
         "valid": None,

@@ -32,7 +32,7 @@ from protocol.data.schema import Schema, agree
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import learners
+from protocol.experiment.participation import learners, num_clients
 from protocol.experiment.sized import method_of
 from protocol.stored.fixed_schema import as_declared, fixed_schema
 from protocol.wire.node_calls import Sizes, Survey
@@ -205,7 +205,7 @@ def samples_of(
 
 def _expected_samples(experiment: Experiment) -> _Samples:
     """Estimate the numbers of samples from file sizes; headers and labels count as pixels."""
-    data, num_parts = experiment.data, max(experiment.devices, experiment.data.clients)
+    data, num_parts = experiment.data, max(experiment.devices, num_clients(experiment))
     image_set = IMAGE_SETS[data.kind]
     files = find(image_set, data_folder())
     there = image_set.parts if missing(image_set, files) else [p for p in image_set.parts if p.name in files]
@@ -228,7 +228,7 @@ def _nominal_samples(
     """Measure a pretrained model without its data."""
     model, example = build_pretrained(experiment, None), nominal_sample(experiment.model)
     return _Samples(
-        shape, model, example, (num_each,) * max(experiment.devices, experiment.data.clients), num_test
+        shape, model, example, (num_each,) * max(experiment.devices, num_clients(experiment)), num_test
     )
 
 

@@ -59,7 +59,15 @@ def lazy_persons():
 
 
 def of_device(device):
-    return persons()
+    data = persons()
+    x, y = data.x[data.groups == device], data.y[data.groups == device]
+    return hearsay.Dataset(x, y, x[: device % 3], y[: device % 3])
+
+
+def lazy_of_device(device):
+    data = of_device(device)
+    items = torch.utils.data.StackDataset(torch.from_numpy(data.x), torch.from_numpy(data.y))
+    return hearsay.Dataset(items, test_x=items)
 
 
 def by_remainder(labels, num_devices):
@@ -244,15 +252,28 @@ def test_the_plan_has_the_clients_and_the_costs_of_the_mean_one():
     assert "server, 3 of 8 clients" in plan.model_dump_json()
 
 
-def test_a_data_function_for_each_device_is_refused():
-    with pytest.raises(BadInput, match=r"data\.clients = 8: .* takes `device`; .*aggregation\.participation"):
-        describe(standing_in(table=own_data("of_device")))
+@pytest.mark.parametrize(
+    ("function", "clients"), [("persons", "all"), ("of_device", NUM_CLIENTS), ("lazy_of_device", NUM_CLIENTS)]
+)
+def test_natural_clients_need_no_further_setting(function, clients):
+    settings = (*IDEAL, STATION, "training.device_weights=samples")
+    table = SMALL | {"data": {"kind": f"{__file__}:{function}"}}
+    experiment = standing_in(*settings, clients=clients, table=table)
+    ours, theirs = rehearse(experiment), rehearse(standing_in(*settings, table=own_data("persons")))
+    np.testing.assert_array_equal(ours.parameters[GLOBAL_MODEL], theirs.parameters[GLOBAL_MODEL])
+    plan = make_plan(experiment, describer=describe)
+    assert (plan.clients, list(map(sum, plan.samples_per_class))) == (NUM_CLIENTS, list(range(3, 11)))
+    assert not any("optimistic for new groups" in line for line in plan.warnings)
 
 
 @pytest.mark.parametrize(
     ("settings", "table", "message"),
     [
         (["data.clients=21"], SMALL, "data.clients = 21: 160 training samples cannot give 21 clients 8 each"),
+        (["data.clients=all"], own_data("of_device"), "takes `device`.*; set the number of clients"),
+        (["data.partition=shards"], own_data("of_device"), "takes `device`.*; remove this setting"),
+        (["data.clients=all", "devices=9"], own_data("persons"), "too few for 9 devices; lower devices"),
+        (["data.clients=all", "data.partition=iid"], SMALL, 'needs data.partition = "groups"'),
         (["data.clients=9"], own_data("persons"), "8 groups are too few for 9 clients; lower data.clients"),
         (["data.min_samples_per_device=4"], own_data("persons"), "client has only 3 samples.* data.clients"),
     ],

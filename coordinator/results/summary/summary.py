@@ -120,7 +120,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         transport=experiment.transport.kind,
         radio=experiment.radio.kind,
         devices=experiment.devices,
-        clients=experiment.data.clients,
+        clients=run.started.clients,
         base_stations=experiment.aggregation.num_base_stations,
         devices_lost=tuple(sorted(e.device for e in run.died)),
         devices_left=tuple(sorted(e.device for e in run.left_early)),

@@ -43,8 +43,8 @@ def init(
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="A table, such as a CSV file, or an image folder; it is checked, not copied. Up to four "
-            "simulated devices share it. With `{device}` in the name, each site has its own.",
+            help="A table, such as a CSV file, or a folder of images or of LEAF; it is checked, not copied. "
+            "Simulated devices share it. With `{device}` in the name, each site has its own.",
         ),
     ] = None,
     label: Annotated[str, typer.Option(metavar="COLUMN", help="With --data: the column to predict.")] = "",
@@ -108,7 +108,7 @@ def init(
         if data and _lacks_tables(data, text):
             command = "invite"
         has_readme = README in files
-        foot = SHORT_FOOT if command == "launch" or has_readme else FOOT
+        foot = SHORT_FOOT if command == "launch" or has_readme or (data and "[variants." in text) else FOOT
         files = {FILE: commented(text, foot).encode()} | files
         _write_new(folder, files)
         _report_written(folder, list(files))

@@ -11,7 +11,7 @@ from pathlib import Path
 import tomli_w
 
 from coordinator.launch import describe as questions
-from hearsay.cli.init import recipes, shared_classes
+from hearsay.cli.init import leaf, recipes, shared_classes
 from hearsay.cli.init.encoder import choose_encoder, make_encoder_relative_
 from hearsay.cli.init.held_out_rows import choose_split, date_overrides, split_notes
 from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
@@ -73,7 +73,9 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     if classes := shared_classes.shared_classes(_experiment(table, overrides), described):
         put_(table, "data.classes", [*classes])
         notes.append(shared_classes.NOTE)
-    if not is_per_device(path):
+    if _experiment(table, overrides).data.clients:
+        table["devices"] = min(leaf.CLIENTS_PER_ROUND, len(described.samples_per_class))
+    elif not is_per_device(path):
         least = _experiment(table, overrides).data.min_samples_per_device
         table["devices"] = max(1, min(MAX_DEVICES, described.num_train // least))
     of_sites, site_notes = site_settings(_experiment(table, overrides), _keys(overrides))
@@ -103,11 +105,13 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     del table[KEY]
     spread_options(table)
     data, base = table["data"], Path(os.path.realpath(folder))
-    if isinstance(data, dict) and data.get("file") == str(path) and path.is_relative_to(base.parent):
-        data["file"] = os.path.relpath(path, base)  # so that both can be moved together
+    found = Path(experiment.data.file)
+    if isinstance(data, dict) and found.is_relative_to(path) and path.is_relative_to(base.parent):
+        data["file"] = os.path.relpath(found, base)  # so that both can be moved together
     if isinstance(data, dict):
         make_encoder_relative_(data, base)
     text = with_recipe_list(tomli_w.dumps(table), experiment.recipe)
+    text += leaf.variants(experiment, described)
     return text, "\n".join([f"{file}: {_found(experiment, described)}", *notes])
 
 
@@ -116,7 +120,7 @@ def _first_table(path: Path, label: str) -> Table:
     data: Table = {"kind": "table", "file": str(path), "label": label, "partition": "iid"}
     if os.path.isdir(of_device(path, 0)) and not label:  # noqa: PTH112  # it never raises
         data = {"kind": "image_folder", "file": str(path), "partition": "iid"}
-    return {
+    table: Table = {
         "name": re.sub(r"[^A-Za-z0-9]+", "-", path.stem).strip("-")[:64] or "table",
         "seed": 1,
         "devices": _num_sites(path),
@@ -128,6 +132,8 @@ def _first_table(path: Path, label: str) -> Table:
         "graph": {"kind": "ring"},
         "radio": {"kind": "digital"},
     }
+    folder = None if label else leaf.find(path)
+    return table | leaf.settings(folder) if folder else table
 
 
 def _with_earlier_model(table: Table, overrides: Sequence[str]) -> Table:
@@ -207,6 +213,8 @@ def _with_meant_optimiser(table: Table, overrides: Sequence[str]) -> Sequence[st
 
 def _recipe(table: Table, overrides: Sequence[str], described: Description) -> Table:
     """Return the settings that Hearsay chooses, before they give way to the overrides."""
+    if _experiment(table, overrides).data.kind == "leaf":
+        return leaf.RECIPE
     recipe = recipes.choose(_experiment(table, overrides), described, _keys(overrides))
     experiment = _experiment(recipes.with_recipe(table, recipe), overrides)
     has_unscaled_labels = experiment.task.kind == "regression" and not experiment.scales_labels
@@ -267,9 +275,10 @@ def _experiment(table: Table, overrides: Sequence[str]) -> Experiment:
 def _found(experiment: Experiment, described: Description) -> str:
     task = experiment.task.kind
     classes = f" with {len(described.samples_per_class[0])} classes" if task == "classification" else ""
+    clients = f"clients: {leaf.num_clients(experiment, described):,}; " if experiment.data.clients else ""
     return (
         f"{task}{classes}; {described.num_train:,} training and {described.num_test:,} test samples; "
-        f"devices: {experiment.devices}"
+        f"{clients}devices: {experiment.devices}"
     )
 
 

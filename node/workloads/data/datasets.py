@@ -22,7 +22,7 @@ from node.workloads.data.held_out_groups import held_out_groups
 from node.workloads.data.image_reader import ImageUse, decoded, with_pixel_encoding
 from node.workloads.data.integers import for_model, inspect_integers
 from node.workloads.data.kinds.built_in import find_built_in
-from node.workloads.data.kinds.custom import find_custom, takes_device
+from node.workloads.data.kinds.custom import find_custom, takes_device, with_clients_of_function
 from node.workloads.data.kinds.image_folder import find_images
 from node.workloads.data.kinds.leaf import find_leaf
 from node.workloads.data.kinds.problems import find_problems
@@ -48,7 +48,6 @@ from node.workloads.pretrained.head import saved_head
 from node.workloads.pretrained.hub import revision_of
 from node.workloads.pretrained.images import image_format, takes_images
 from node.workloads.pretrained.texts import truncated_texts
-from protocol.components.loader import short
 from protocol.data.class_weights import (
     balanced_weights,
     class_weights,
@@ -65,7 +64,6 @@ from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.site_files import is_per_device, of_device
-from protocol.experiment.checks.clients import DEVICE_PER_CLIENT
 from protocol.experiment.evaluation import reads_only_test_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners, num_clients
@@ -277,12 +275,9 @@ def is_local(experiment: Experiment) -> bool:
     """Say whether each device has data of its own; imports the file of a user's function. Raises BadInput."""
     data = experiment.data
     has_own = takes_device(data, experiment.seed) if is_custom(data.kind) else is_per_device(data.file)
-    if has_own and data.clients:  # the table of traits cannot see the parameters of a function
-        raise BadInput(
-            f"data.clients = {data.clients}: needs one data set to partition, but data.kind = "
-            f"{short(data.kind)} takes `device`; {DEVICE_PER_CLIENT}, or return all samples with their groups"
-        )
-    return has_own
+    if has_own and data.clients and not is_custom(data.kind):
+        raise BadInput(f"data.clients = {data.clients}: needs one data.file, without {{device}} in its name")
+    return has_own and not data.clients
 
 
 def open_data(
@@ -292,6 +287,7 @@ def open_data(
 
     encodes_pixels: False for a run that began with release 0.3.
     """
+    experiment = with_clients_of_function(experiment)
     request = _Request(
         for_earlier_model(experiment),
         experiment.seed,
@@ -464,12 +460,9 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
             f"the test set of {whose or file or 'the data'}: {reason}, so it is drawn again; runs with other "
             "devices or another partition, such as a centralized baseline, may be tested on other rows"
         )
+    small = []
     if site is not None and not request.is_test_only and len(rows.train) < data.min_samples_per_device:
-        raise BadInput(
-            f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "
-            f"{len(rows.train)} training sample{'s' * (len(rows.train) > 1)}; lower it to {len(rows.train)}, "
-            f"or add samples"
-        )
+        small = [f"{whose} has fewer than {data.min_samples_per_device} training samples"]
     if found.test is None:
         scans = [found.samples.scan(np.concatenate((rows.train, rows.test)), wanted)]
     elif request.is_test_only:
@@ -523,6 +516,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
             *(line for scan in scans for line in scan.warnings),
             *(() if request.is_test_only else rows.warnings or sharing_warnings(found, rows, data, wanted)),
             *redrawn,
+            *small,
             *unlike,
             *withheld,
             *unscaled,
@@ -559,6 +553,6 @@ def _find(request: _Request) -> Found:
         case "problems":
             return find_problems(mine)
         case "leaf":
-            return find_leaf(mine)
+            return find_leaf(mine, takes_floats=takes_floats)
         case _:
             return find_built_in(mine, seed)

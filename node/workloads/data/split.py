@@ -63,6 +63,7 @@ def split(
     if data.test_by == "groups" and found.groups is None:
         raise BadInput("data.test_by = groups: the data have no groups; name them")
     test_by, validate_by, warnings = _units(found, data, site, num_devices)
+    clients = _clients(found, data, num_devices) if test_by == "samples" else None
     if found.test is not None:
         train, test = np.arange(len(found.samples)), np.arange(len(found.test))
     else:
@@ -70,15 +71,20 @@ def split(
         if is_test is None:
             rows = np.arange(len(found.samples))
             is_test = _held_out(found, rows, data, seed, test_by, has_classes=has_classes)
+            if clients is not None:
+                is_test = _sparing_clients(is_test, clients)
         train, test = np.flatnonzero(~is_test), np.flatnonzero(is_test)
     if site and not has_test and not len(train):  # the other sites can still learn with it
         if len(test) == 1:
             warnings = (f"{site} has one sample, on which it is both trained and tested",)
         train, test = test[:1], test if len(test) == 1 else test[1:]
     if data.holdout and len(train):
-        rest, again = _second_split(found, train, data, validate_by)
+        by = "samples" if clients is not None and found.times is None else validate_by
+        rest, again = _second_split(found, train, data, by)
         test_by, _, warnings = _units(rest, again, site, num_devices)
         marks = _held_out(found, train, again, seed, test_by, has_classes=has_classes)
+        if clients is not None:
+            marks = _sparing_clients(marks, clients[train])
         train, test = train[~marks], train[marks]
     if not len(train):
         where = site or data.file or "data"
@@ -89,10 +95,23 @@ def split(
         return Split(train[chosen], test, train, None, warnings, validate_by)
     numbers = _numbered(found.groups[train]) if has_test else _numbered(found.groups)[train]
     of_test = found.groups if found.test is None else found.test_groups
-    # A split by time asks for later rows of known groups.
-    if of_test is not None and not warnings and test_by != "time":
+    # A split by time asks for later rows of known groups, and clients are scored on rows of their own.
+    if of_test is not None and not warnings and test_by != "time" and clients is None and data.kind != "leaf":
         warnings = _leak(found.groups[train[chosen]], of_test[test], data, has_test=has_test)
     return Split(train[chosen], test, train, numbers[chosen], warnings, validate_by)
+
+
+def _clients(found: Found, data: Data, num_devices: int) -> Indices | None:
+    """Return the numbered group of each row if each group is a client; None otherwise."""
+    if found.groups is None or data.partition != "groups":
+        return None
+    groups = _numbered(found.groups)
+    return groups if data.clients == "all" or groups.max() < (data.clients or num_devices) else None
+
+
+def _sparing_clients(is_test: Array, clients: Indices) -> Array:
+    """Return the marks without those of clients that would have no training row."""
+    return is_test & np.isin(clients, clients[~is_test])
 
 
 def _second_split(found: Found, train: Indices, data: Data, by: Unit) -> tuple[Found, Data]:

@@ -18,6 +18,7 @@ from node.workloads.tables.frames import from_arrow
 from node.workloads.tables.layout import Row, find_layout, head_of
 from node.workloads.tables.npz_file import read_npz
 from protocol.data.spelling import listed, match_names, shown
+from protocol.dataset import USE_A_FUNCTION
 from protocol.errors import BadInput, nearest
 from protocol.experiment.sections.learning import Data
 from protocol.host.progress import report_progress
@@ -41,6 +42,8 @@ def read_cells(content: bytes, source: str, data: Data, expected: Sequence[str])
             return _read_archive(content, source, data, expected)
         if content.startswith(b"\x93NUMPY"):
             raise BadInput(f"{source}: is a single array; save it with numpy.savez(file, x=x, y=y)")
+        if content.startswith(b"\x89HDF"):
+            raise BadInput(f"{source}: is an HDF5 file; {USE_A_FUNCTION}")
         if packer := next((packer for mark, packer in _PACKED.items() if content.startswith(mark)), None):
             with limited(packer.open(BytesIO(content)), len(content), source) as stream:
                 content = stream.read()

@@ -14,6 +14,7 @@ from node.workloads.tables.frames import from_arrow, from_matrix, to_arrow
 from node.workloads.tables.key_columns import may_be_key, unused_arrays
 from node.workloads.tables.values import GROUP_ARRAYS
 from protocol.data.spelling import listed, match_names, shown
+from protocol.dataset import USE_A_FUNCTION
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
 from protocol.host.storage.decompression import check_size
@@ -43,6 +44,8 @@ def read_npz(content: bytes, source: str, data: Data) -> Cells:
         if lost := listed(name for name in objects if name not in ignored):
             cells.warnings.append(f"left out as Python objects: {lost}; use astype(str), or data.ignore")
         return cells
+    if objects and not arrays:
+        raise BadInput(f"{source}: has only Python objects, which are unsafe to load; {USE_A_FUNCTION}")
     if not x_name:
         raise BadInput(f"{source}: has no array x, but {listed(arrays)}; name the samples x")
     x, test_name = arrays[x_name], "" if data.test else _find(["x_test"], arrays)

@@ -43,7 +43,10 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
             f"{2 * experiment.data.num_classes}, two for each of {experiment.data.num_classes} classes"
         )
     num_training = experiment.devices - experiment.aggregation.num_base_stations
-    if 0 < experiment.data.clients < num_training:
+    if experiment.data.clients == "all":
+        if experiment.data.partition != "groups":
+            yield 'data.clients = all: needs data.partition = "groups"; set that, or a number of clients'
+    elif 0 < experiment.data.clients < num_training:
         yield (
             f"data.clients = {experiment.data.clients}: too few for the {num_training} devices that each "
             "stand in for one in a round; raise it, or lower devices"

@@ -183,9 +183,14 @@ RULES = (
         {"training.optimiser": "sgd", **TABULAR_WITH_SGD},
     ),
     Rule(
-        "`data.kind` is `leaf`, with one folder for all devices",
-        lambda e, _: e.data.kind == "leaf" and not is_per_device(e.data.file),
+        "`data.clients` is `all`, or `data.kind` is `leaf` with one folder for all devices",
+        lambda e, _: e.data.clients == "all" or (e.data.kind == "leaf" and not is_per_device(e.data.file)),
         {"data.partition": "groups"},
+    ),
+    Rule(
+        "the partition is by groups",
+        lambda e, _: e.data.partition == "groups",
+        {"data.min_samples_per_device": 1},
     ),
     Rule(
         "`data.group` is set, but no test set, and the partition is not by groups",

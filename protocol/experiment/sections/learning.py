@@ -181,10 +181,13 @@ class Data(Section):
     """Maximum number of training samples of all devices together, drawn at random. 0 means no limit."""
     max_test_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of samples in the common test set, drawn at random. 0 means no limit."""
-    clients: Annotated[int, Field(ge=0, le=10_000_000)] = 0
+    clients: Annotated[
+        Annotated[int, Field(ge=0, le=10_000_000), Tag("number")] | Annotated[Literal["all"], Tag("word")],
+        NUMBER_OR_WORD,
+    ] = 0
     """Number of clients among which the training samples are partitioned, for cross-device FedAvg. In each
-    round, each device with data stands in for one of them, drawn from the seed; the others cost nothing. With
-    0, each device is its own client."""
+    round, each device with data stands in for one of them, drawn from the seed; the others cost nothing.
+    `all` makes a client of each group. With 0, each device is its own client."""
     partition: OrCustom[Literal["iid", "dirichlet", "shards", "quantity", "groups"]] = "iid"
     """Partition of the training samples over the devices. `iid`: equal random shares. The others are non-IID.
     `dirichlet`: label skew. `shards`: shards of the data sorted by label. `quantity`: unequal amounts.
@@ -194,7 +197,7 @@ class Data(Section):
     shards_per_device: Annotated[int, Field(ge=1), When("partition = shards")] = 2
     """Number of shards per device."""
     min_samples_per_device: Annotated[int, Field(ge=1)] = 8
-    """Minimum number of training samples of a device."""
+    """Minimum number of training samples that a partition gives each device or client."""
     num_samples: Annotated[int, Field(ge=1, le=10_000_000), When("kind = synthetic|quadratic|sums")] = 2000
     """Number of synthetic samples including the test set, of quadratic losses, or of training problems."""
     num_features: Annotated[int, Field(ge=1, le=100_000), When("kind = synthetic|quadratic")] = 64

@@ -151,6 +151,8 @@ class Ready(Message):
     """None unless the method is a custom one."""
     payload_bytes: int
     num_samples: int
+    num_clients: NonNegativeInt = 0
+    """The number of `data.clients`, which for `all` only the data tell."""
     update_weight: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 1.0
     """The factor by which the built-in trainer scales its updates, for `training.device_weights`."""
     num_test: NonNegativeInt = 0

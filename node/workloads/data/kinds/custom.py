@@ -4,6 +4,7 @@ import inspect
 from collections.abc import Iterator, Mapping, Sized
 from contextlib import suppress
 from functools import partial
+from operator import length_hint
 
 import numpy as np
 import numpy.typing as npt
@@ -22,6 +23,7 @@ from protocol.data.spelling import shown
 from protocol.dataset import Dataset
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data, Model
 
 
@@ -45,6 +47,48 @@ def call_custom(data: Data, seed: int, device: int | None) -> Dataset:
     return dataset
 
 
+def with_clients_of_function(experiment: Experiment) -> Experiment:
+    """Return the experiment with a partition by groups, if its function returns the rows of each client."""
+    data = experiment.data
+    if not (data.clients and is_custom(data.kind) and takes_device(data, experiment.seed)):
+        return experiment
+    where = f"data.kind = {short(data.kind)} takes `device`, and so returns the rows of one client"
+    if data.clients == "all":
+        raise BadInput(f"data.clients = all: {where}; set the number of clients")
+    if data.partition not in ("iid", "groups"):
+        raise BadInput(f"data.partition = {short(data.partition)}: {where}; remove this setting")
+    data = data.model_copy(update={"partition": "groups", "min_samples_per_device": 1})
+    return experiment.model_copy(update={"data": data})
+
+
+def _of_all_clients(data: Data, seed: int, where: str) -> Dataset:
+    """Call the user's function for each of `data.clients`, and join the results, with a group for each."""
+    own = [call_custom(data, seed, client) for client in range(int(data.clients))]
+    x, y, groups = _joined({k: (one.x, one.y) for k, one in enumerate(own)}, where)
+    tests = {k: (one.test_x, one.test_y) for k, one in enumerate(own) if length_hint(one.test_x)}
+    test_x, test_y, test_groups = _joined(tests, f"{where}: test set") if tests else (None, None, None)
+    return Dataset(x, y, test_x, test_y, groups, test_groups, own[0].collate)
+
+
+def _joined(sets: Mapping[int, tuple[Item, Item]], where: str) -> tuple[Item, Item, Array]:
+    """Join the samples and the labels of some clients; also return the client of each row."""
+    samples, labels = [], []
+    for client, (x, y) in sets.items():
+        samples.append(as_items(x, f"{where}: client {client}"))
+        if y is not None:
+            labels.append(_by_position(y))
+            _check_lengths(samples[-1], y, f"{where}: client {client}")
+    groups = np.repeat(list(sets), list(map(len, samples)))
+    return _concatenated(samples), _concatenated(labels) if labels else None, groups
+
+
+def _concatenated(parts: list[Item]) -> Item:
+    """Return one array if the parts are arrays that fit together, and otherwise a lazy data set."""
+    arrays = [array for part in parts if (array := _as_array(part)) is not None]
+    is_array = len(arrays) == len(parts) and len({array.shape[1:] for array in arrays}) == 1
+    return np.concatenate(arrays) if is_array else torch.utils.data.ConcatDataset(parts)
+
+
 def find_custom(
     data: Data,
     seed: int,
@@ -58,8 +102,9 @@ def find_custom(
 
     of_texts: the model whose tokenizer reads the samples. image_use: None if PIL images are not decoded.
     """
-    dataset, parameter = call_custom(data, seed, device), _device_parameter(data)
-    where = f"data.kind = {short(data.kind)}"
+    where, parameter = f"data.kind = {short(data.kind)}", _device_parameter(data)
+    is_per_client = data.clients and takes_device(data, seed)
+    dataset = _of_all_clients(data, seed, where) if is_per_client else call_custom(data, seed, device)
     read = _problems if has_problems else partial(_reader, of_texts=of_texts)
     images, has_images = _image_readers(dataset, where, image_use) if image_use else ([], False)
     samples = images[0] if images else read(dataset.x, dataset.y, dataset.collate, where)
@@ -255,6 +300,11 @@ def _groups(groups: npt.ArrayLike | None, num_samples: int, where: str) -> Array
     return array
 
 
+def _check_lengths(x: Item, y: Item, where: str) -> None:
+    if len(x) != len(y):
+        raise BadInput(f"{where}: {len(x)} samples and {len(y)} labels; give one label for each sample")
+
+
 class _Columns:
     """Items from a dict of columns, as a tokenizer returns it."""
 
@@ -276,10 +326,7 @@ class _Pairs:
     """Items from samples and labels that are given apart."""
 
     def __init__(self, samples: Item, labels: Item, where: str) -> None:
-        if len(samples) != len(labels):
-            raise BadInput(
-                f"{where}: {len(samples)} samples and {len(labels)} labels; give one label for each sample"
-            )
+        _check_lengths(samples, labels, where)
         self._samples, self._labels = samples, labels
         self.targets = None if isinstance(samples, list | tuple | np.ndarray | _Columns) else labels
         """Listed labels spare reading all samples; those in memory are cheap to read and compare."""

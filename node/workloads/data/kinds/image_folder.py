@@ -6,6 +6,7 @@ from pathlib import Path
 from node.workloads.data.image_reader import ImageReader, unreadable_image
 from node.workloads.data.reader import Found, fingerprint
 from node.workloads.pretrained.processor import Fit
+from protocol.dataset import USE_A_FUNCTION
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
 from protocol.host.progress import report_progress
@@ -75,7 +76,9 @@ class _Folder:
                 "and save these in an npz file, as in `hearsay docs encoders`"
             )
         if not images:
-            raise BadInput(f"{path}: has no subfolder with images; sort them by class, as in cat/1.jpg")
+            raise BadInput(
+                f"{path}: has no subfolder with images; sort them by class, as in cat/1.jpg. {USE_A_FUNCTION}"
+            )
         self._names, self.targets = list(map(str, images)), [file.parts[0] for file in images]
         others = f"; {len(files) - len(images):,} other files are left out" * (len(files) > len(images))
         how = "resized by the model's image processor" if fit else f"cropped and scaled to {side} x {side}"

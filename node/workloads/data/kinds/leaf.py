@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -20,17 +21,22 @@ FEMNIST_SHAPE = (1, 28, 28)
 TWEET_FIELDS = 5
 """Sent140 has id, date, query, user and text; some versions add the name of the split."""
 TWEET_BYTES = 160
+TEXT_AS_NUMBERS = "this model learns little from texts; give model.kind one that embeds their 256 byte values"
 
 
-def find_leaf(data: Data) -> Found:
-    """Read a file, a folder of files, or a folder with `train` and `test`; raises BadInput."""
+def find_leaf(data: Data, *, takes_floats: bool) -> Found:
+    """Read a file, a folder of files, or a folder with `train` and `test`; raises BadInput.
+
+    takes_floats: whether the model does.
+    """
     train, test = split_folders(data)
     x, y, groups = read_leaf(train)
-    samples = ArrayReader(x, y, str(train))
+    warnings = (TEXT_AS_NUMBERS,) if takes_floats and x.dtype == np.uint8 else ()
+    found = Found(ArrayReader(x, y, str(train)), groups=groups, warnings=warnings)
     if test is None:
-        return Found(samples, groups=groups)
+        return found
     x, y, test_groups = read_leaf(test)
-    return Found(samples, ArrayReader(x, y, str(test)), groups=groups, test_groups=test_groups)
+    return replace(found, test=ArrayReader(x, y, str(test)), test_groups=test_groups)
 
 
 def leaf_samples(samples: Sequence[Item]) -> Array:

@@ -112,7 +112,7 @@ def test_every_device_keeps_its_only_group(table):
     data = of_table(group="person", partition="groups", min_samples_per_device=1, test_file="test.csv")
     [tuning], schema = opened(data, devices=20)
     assert all(map(len, tuning.parts(schema)))
-    assert any("too few groups to hold out whole ones" in line for line in tuning.summary.warnings)
+    assert not any("groups" in line for line in tuning.summary.warnings)
 
 
 @pytest.mark.parametrize(

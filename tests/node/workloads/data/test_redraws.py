@@ -10,6 +10,7 @@ from protocol.experiment.sections.learning import Data
 from protocol.partition import partition
 from protocol.random_streams import Purpose, stream
 
+GROUPS_OF_EIGHT = ("data.partition=groups", "data.min_samples_per_device=8")
 SEEDS = range(12)
 LAB = """
 import numpy as np
@@ -113,7 +114,7 @@ def test_custom_partition_is_called_with_another_seed(tmp_path):
 
 
 def test_test_set_is_drawn_again_only_if_a_group_gets_too_small(grouped):
-    experiment = grouped([10, 45, 45], "devices=3", "data.partition=groups")
+    experiment = grouped([10, 45, 45], "devices=3", *GROUPS_OF_EIGHT)
     redrawn = set()
     for seed in SEEDS:
         opened, schema, lines = shares(experiment, seed)
@@ -132,7 +133,7 @@ def test_test_set_is_drawn_again_only_if_a_group_gets_too_small(grouped):
     ids=["rows", "groups"],
 )
 def test_test_set_is_drawn_again_if_no_partition_of_its_groups_works(grouped, sizes, test_by):
-    experiment = grouped(sizes, "devices=3", "data.partition=groups", f"data.test_by={test_by}")
+    experiment = grouped(sizes, "devices=3", *GROUPS_OF_EIGHT, f"data.test_by={test_by}")
     results = [shares(experiment, seed) for seed in SEEDS]
     assert all(min(map(len, opened.parts(schema))) >= 8 for opened, schema, _ in results)
     assert any("may be tested on other rows" in line for _, _, lines in results for line in lines)
@@ -145,9 +146,11 @@ def test_test_groups_of_a_site_are_drawn_again(grouped):
     assert {len(lines) for _, _, lines in results} == {0, 1}
 
 
-def test_group_that_is_always_too_small_is_refused(grouped):
+def test_small_group_is_refused_only_if_a_minimum_is_set(grouped):
+    opened, schema, lines = shares(grouped([1, 45, 45], "devices=3", "data.partition=groups"), 1)
+    assert (len(opened.parts(schema)[0]), lines) == (1, [])
     with pytest.raises(BadInput, match="by groups, a device has only"):
-        shares(grouped([7, 45, 45], "devices=3", "data.partition=groups"), 1)
+        shares(grouped([7, 45, 45], "devices=3", *GROUPS_OF_EIGHT), 1)
 
 
 def test_validation_groups_are_drawn_again(grouped):

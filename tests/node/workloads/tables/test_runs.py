@@ -101,11 +101,8 @@ def test_site_with_very_few_rows(file, num_rows, fraction):
     for site, text in enumerate([column_of(*range(100)), column_of(*range(num_rows))]):
         file.with_name(f"site-{site}.csv").write_text(text)
     data = Data(kind="table", file=str(file.with_name("site-{device}.csv")), test_fraction=fraction)
-    with pytest.raises(
-        BadInput, match=r"device 1 \(.*site-1.csv\) has only 1 training sample; lower it to 1"
-    ):
-        opened(data, 1, 2)
-    mine, schema = opened(data.model_copy(update={"min_samples_per_device": 1}), 1, 2)
+    mine, schema = opened(data, 1, 2)
+    assert "site-1.csv) has fewer than 8 training samples" in str(schema.warnings)
     share = mine.share(schema)
     assert (len(share.train), len(share.test)) == (1, 1)
     is_same = share.train.whole().x.equal(share.test.whole().x)
