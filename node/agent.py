@@ -54,6 +54,7 @@ class Agent:
             self.final_model.end_round(round_)  # validates, and may stop early
             self.records.record(round_, learned, outcome)
 
+        self.records.score_final_model()
         with self.records.ending():
             conclude(self.records.rounds_done)
             averager.end(self.records.rounds_done, leaves=bool(averager.planner.leave_reason))

@@ -61,7 +61,7 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     summary = data.summary
     if session.place.policy:
         check_data(session.place.policy, data)
-    if has_own_test(summary) and evaluates_mean(experiment):  # only a device knows this of a user's function
+    if summary.has_own_test and evaluates_mean(experiment):  # only a device knows this of a user's function
         raise BadInput(OWN_TEST_SETS)
     if session.place.policy and summary.is_local:  # a site that refuses sends no statistics
         check_epsilon(session.place.policy, welcome, session.place.folder, summary.num_train)
@@ -79,11 +79,6 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     if not summary.is_local:  # in a worker, only the first device has called a custom function for them
         separate_variables("loaded", experiment)
     return AgreedData(share, summary, schema, watch_of(data))
-
-
-def has_own_test(summary: DataSummary) -> bool:
-    """Return whether the test samples of this device differ from those of the others."""
-    return summary.is_local and not summary.common_test
 
 
 def _check_schema(session: Session[Supervisor], data: DeviceData, schema: Schema) -> None:

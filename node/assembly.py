@@ -12,7 +12,7 @@ import torch
 from node.agent import Agent
 from node.aggregation.collective.final_average import FinalAverage
 from node.aggregation.duties import Duties
-from node.agreed_data import AgreedData, has_own_test, load_agreed_data
+from node.agreed_data import AgreedData, load_agreed_data
 from node.conclusion import Conclusion
 from node.connecting import Session
 from node.control.control import Leave, Terminated
@@ -314,7 +314,7 @@ def _create_records(
     experiment = participant.welcome.experiment
     device = participant.welcome.device
     averager = participant.averager
-    own_test = has_own_test(learner.data.summary)
+    own_test = learner.data.summary.has_own_test
     records = RoundRecords(
         experiment=experiment,
         trainer=learner.trainer,
@@ -323,6 +323,7 @@ def _create_records(
         checkpoints=checkpoints,
         reporter=participant.create_reporter(has_own_test=own_test),
         evaluates_throughout=is_evaluated_throughout(experiment, device),
+        part=learner.data.share.test_part,
         best_round=best_round,
     )
     if evaluates_mean(experiment) and coordinator:

@@ -7,12 +7,14 @@ from dataclasses import dataclass
 from node.aggregation.aggregator import Outcome
 from node.aggregation.duties import Duties
 from node.averager import Averager
+from node.learning.class_metrics import ClassMetrics
 from node.learning.training import Trainer
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import LocalUpdate, Reporter
 from node.validation.best_round import BestRound
 from protocol.experiment.experiment import Experiment
+from protocol.partition import Indices
 
 
 @dataclass(kw_only=True)
@@ -29,21 +31,34 @@ class RoundRecords:
     """Whether the device also evaluates its model before its last round."""
     mean_model: MeanModelClient | None = None
     best_round: BestRound | None = None
+    part: Indices | None = None
+    """The test samples that the device scores before its last round; None for all."""
     rounds_done: int = 0
+    _has_final_scores: bool = False
 
     def record(self, round_: int, learned: LocalUpdate, outcome: Outcome) -> None:
         """Evaluate the model and save a checkpoint if these are due, and report the round."""
-        metrics = self._evaluate(round_) if self._is_evaluated(round_, learned) else {}
+        metrics = self._evaluate(round_, self.part) if self._is_evaluated(round_, learned) else {}
         if self.mean_model:
             self.mean_model.end_round(round_)
             self.averager.watch.lap_evaluation()
         self.checkpoints.save_if_due(round_ + 1)
         is_last = self.averager.planner.is_last(round_)
-        if is_last and not metrics:
+        if_continued = metrics if is_last else None
+        if is_last and (not metrics or self.part is not None):
             metrics = self._evaluate(round_)  # after the checkpoint: a longer run would not draw for it
+        self._has_final_scores = is_last
         self.rounds_done += 1  # only now, since a stop may break off the evaluation
-        report = self.reporter.prepare(round_, learned, outcome, self.averager.faults_met, is_last=is_last)
+        faults = self.averager.faults_met
+        report = self.reporter.prepare(
+            round_, learned, outcome, faults, is_last=is_last, if_continued=if_continued
+        )
         self.reporter.send(report, metrics)
+
+    def score_final_model(self) -> None:
+        """Score the whole test set if the budgets have ended the rounds without notice."""
+        if self.rounds_done and not self._has_final_scores and self.averager.planner.leave_reason:
+            self.reporter.send_final(self._evaluate(self.rounds_done - 1))
 
     def report_scores(self) -> None:
         """In a run that only evaluates, report the model's test scores as a round without training."""
@@ -70,11 +85,13 @@ class RoundRecords:
         every = self.experiment.training.evaluate_every if self.evaluates_throughout else 0
         return every > 0 and (round_ + 1) % every == 0 and learned.trained is not None
 
-    def _evaluate(self, round_: int) -> dict[str, float]:
+    def _evaluate(self, round_: int, part: Indices | None = None) -> dict[str, float]:
         """Return the metrics of the task on the test set, if this device has to; its time is in no round."""
         is_last = self.averager.planner.is_last(round_)
         is_due = self.duties.evaluates(round_, sits_out=self.averager.sits_out, is_last=is_last)
-        metrics = self.trainer.evaluate() if is_due else {}
+        metrics = self.trainer.evaluate(part) if is_due else {}
+        if isinstance(metrics, ClassMetrics):
+            metrics.is_part = part is not None
         if self.best_round:  # clients need not test the server's model, but have validation rows of their own
             metrics.update(self.best_round.metrics)
         self.averager.watch.lap_evaluation()

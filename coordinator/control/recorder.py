@@ -27,7 +27,6 @@ from coordinator.results.log.events import (
     sum_by_way,
 )
 from coordinator.results.summary.accidents import accident_warnings
-from coordinator.results.summary.evaluation_cost import evaluation_warnings
 from coordinator.results.summary.validity import late_warnings, missing_models, privacy_spent, spent_budgets
 from protocol.errors import BadInput
 from protocol.host.loss import Cause, Loss
@@ -144,15 +143,6 @@ class Recorder:
                 *self._launcher_warnings,
                 *ready[min(ready)].warnings,
                 *self._roster.warnings(),
-                *evaluation_warnings(
-                    self._roster.experiment,
-                    num_samples=started.num_samples,
-                    num_test=0
-                    if data and data.is_local and not data.common_test
-                    else ready[min(ready)].num_test,
-                    num_parameters=started.num_parameters,
-                    flops_per_sample=started.flops_per_sample,
-                ),
                 *(line for device in sorted(early) for line in early.pop(device).warnings),
             )
             noted = with_notes(started, self._roster.experiment, data, warnings)

@@ -80,6 +80,7 @@ from protocol.wire.messages.from_device import (
     Rejoin,
     Report,
     Routes,
+    Scored,
     Waiting,
 )
 from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
@@ -256,7 +257,7 @@ class Roster:
                 return self._note_progress(now_s) or self._slow.pass_on(message, self.members, now_s)
             case Waiting(given_up=tuple() as given_up) if self.goes_back:
                 return self._lose_awaited(member, given_up)
-            case Waiting() | ModelPiece() | MeanMetrics():
+            case Waiting() | ModelPiece() | MeanMetrics() | Scored():
                 return []
             case Routes():
                 self.notices += self._routes.add(member.device, message.routes)

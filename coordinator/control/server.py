@@ -53,6 +53,7 @@ from protocol.wire.messages.from_device import (
     Hello,
     Rejoin,
     Report,
+    Scored,
     consensus_sample_size,
     from_device,
 )
@@ -447,6 +448,8 @@ class Server:
             self._recorder.closed(member, message)
             if member.done and not self._roster.stopped and self._roster.experiment.has_script:
                 self._recorder.finished(member, message)
+        if isinstance(message, Scored) and member and not member.lost and self._recorder.has_started:
+            self._recorder.note(message.model_copy(update={"device": member.device}))
         if isinstance(message, Rejoin):
             self._receive_unsent()
 

@@ -31,6 +31,7 @@ class ClassMetrics(dict[str, float]):
     def __init__(self, metrics: Mapping[str, float], counts: Sequence[ClassCount]) -> None:
         super().__init__(metrics)
         self.counts = tuple(counts)
+        self.is_part = False
 
     def report(self, *, has_own_test: bool, is_last: bool) -> ClassReport | None:
         """Return what the device reports about the classes; None if all labels are ignored."""
@@ -38,7 +39,9 @@ class ClassMetrics(dict[str, float]):
             return None
         fits = len(self.counts) <= (MAX_CLASSES_REPORTED if is_last else MAX_CLASSES_EACH_ROUND)
         counts = (self.counts if fits else ()) if has_own_test else None
-        return ClassReport(majority_accuracy=majority_accuracy(self.counts), counts=counts)
+        return ClassReport(
+            majority_accuracy=majority_accuracy(self.counts), counts=counts, is_part=self.is_part
+        )
 
 
 class ClassTally:

@@ -109,6 +109,20 @@ class OnDemand:
         return replace(self, processor=processor)
 
 
+def subset(source: SampleSource, indices: Indices) -> SampleSource:
+    """Return some samples of a source; lazy ones stay lazy."""
+    if isinstance(source, OnDemand):
+        return replace(source, rows=source.rows[indices])
+    return InMemory(*source.batch(torch.from_numpy(indices)))
+
+
+def in_batches_of(source: SampleSource, size: int) -> Iterator[Samples]:
+    """Return all samples of a source in order, in batches of a given size."""
+    if isinstance(source, OnDemand):
+        return replace(source, evaluation_batch=size).in_batches()
+    return in_batches(source.whole(), size)
+
+
 @dataclass(frozen=True)
 class ClientSamples:
     """The training samples of all of `data.clients`; those of a client are read when it is drawn."""
@@ -147,6 +161,8 @@ class Share:
     """For final rounds: the training samples together with those that were held out."""
     clients: ClientSamples | None = None
     """With `data.clients`, these replace `train` and `weight` in each round."""
+    test_part: Indices | None = None
+    """The test samples that the device scores before its last round; None for all."""
     warnings: tuple[str, ...] = ()
     """Which draws of the seed were repeated; all devices with the same data have the same."""
 

@@ -186,10 +186,9 @@ def evaluation_batch(num_samples: int, num_features: int) -> int:
     return max(EVALUATION_BATCH, EVALUATION_VALUES // num_features * (num_samples > MANY_SAMPLES))
 
 
-def in_batches(data: Samples, min_size: int = 0) -> Iterator[Samples]:
-    """Yield all samples in order, in batches for evaluation; all but the last have at least `min_size`."""
+def in_batches(data: Samples, size: int = 0) -> Iterator[Samples]:
+    """Yield all samples in order, in batches of a size that by default suits the evaluation on a CPU."""
     are_vectors = isinstance(data.x, torch.Tensor) and data.x.ndim == 2 and data.x.is_floating_point()
-    size = evaluation_batch(*data.x.shape) if are_vectors else EVALUATION_BATCH
-    size = max(size, min_size)
+    size = size or (evaluation_batch(*data.x.shape) if are_vectors else EVALUATION_BATCH)
     for start in range(0, len(data.y), size):
         yield data.rows(slice(start, start + size))

@@ -29,8 +29,17 @@ from protocol.host.notes import say, take_warnings, warn
 from protocol.host.storage.run_files import LACKS_FINAL_ROUNDS, SAMPLE, parameters_file
 from protocol.radio.logged_values import means_of
 from protocol.random_streams import Purpose, stream
+from protocol.wire.class_counts import ClassReport
 from protocol.wire.messages.from_coordinator import Welcome
-from protocol.wire.messages.from_device import Calibration, Charge, Report, Stages, consensus_sample_size
+from protocol.wire.messages.from_device import (
+    Calibration,
+    Charge,
+    Evaluation,
+    Report,
+    Scored,
+    Stages,
+    consensus_sample_size,
+)
 from protocol.wire.training_metrics import IN_TRAINING
 
 FEW_METRICS = 100
@@ -95,9 +104,19 @@ class Reporter:
         self._read_sample = _reader(model.x, once(consensus_sample, welcome.experiment, model.x.numel()))
 
     def prepare(
-        self, round_: int, learned: LocalUpdate, outcome: Outcome, faults: tuple[int, ...], *, is_last: bool
+        self,
+        round_: int,
+        learned: LocalUpdate,
+        outcome: Outcome,
+        faults: tuple[int, ...],
+        *,
+        is_last: bool,
+        if_continued: dict[str, float] | None = None,
     ) -> PendingReport:
-        """Take note of the results of a round; they become a report when a batch is sent."""
+        """Take note of the results of a round; they become a report when a batch is sent.
+
+        if_continued: in the last round, the metrics that a longer run would report.
+        """
         welcome, peers, trained = self._welcome, self._peers, learned.trained
         # Mixing finite parameters gives finite ones, unless they are about to overflow; training shows that.
         finite = learned.finite and (not is_last or self._model.is_finite)
@@ -120,6 +139,10 @@ class Reporter:
             and not (counters.packets_sent or peers.neighbours[n].address)
         }
 
+        continued = None
+        if if_continued is not None and len(if_continued) <= FEW_METRICS:
+            continued = self._evaluation(if_continued)
+
         def build(metrics: dict[str, float]) -> Report:
             return Report(
                 run_id=welcome.run_id,
@@ -129,9 +152,8 @@ class Reporter:
                 local_steps=trained.local_steps if trained else 0,
                 client=learned.client,
                 metrics=metrics,
-                classes=metrics.report(has_own_test=self._has_own_test, is_last=is_last)
-                if isinstance(metrics, ClassMetrics)
-                else None,
+                classes=self._classes(metrics, is_last=is_last),
+                if_continued=continued,
                 bytes_sent=bytes_sent,
                 links={n: one for n, one in tally.link_reports().items() if n not in absent},
                 traffic=traffic,
@@ -195,6 +217,21 @@ class Reporter:
             return report.model_copy(update={"warnings": warnings}) if warnings else report
 
         self._control.report(build, pending.sample, is_urgent=pending.has_checkpoint or bool(warnings))
+
+    def send_final(self, metrics: dict[str, float]) -> None:
+        """Send final scores that the last report has lacked."""
+        self.latest.update(metrics)
+        self._control.send(
+            Scored(device=self._welcome.device, **dict(self._evaluation(metrics, is_last=True)))
+        )
+
+    def _evaluation(self, metrics: dict[str, float], *, is_last: bool = False) -> Evaluation:
+        return Evaluation(metrics=self._fitting(metrics), classes=self._classes(metrics, is_last=is_last))
+
+    def _classes(self, metrics: dict[str, float], *, is_last: bool) -> ClassReport | None:
+        if not isinstance(metrics, ClassMetrics):
+            return None
+        return metrics.report(has_own_test=self._has_own_test, is_last=is_last)
 
     def _fitting(self, metrics: dict[str, float]) -> dict[str, float]:
         """Return the metrics that fit into a report; those of evaluations and short names come first."""

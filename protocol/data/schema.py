@@ -89,6 +89,11 @@ class DataSummary(Record):
     encoder: EncoderUse | None = None
     """None unless an encoder has made some of the columns."""
 
+    @property
+    def has_own_test(self) -> bool:
+        """Whether the test samples of this device differ from those of the others."""
+        return self.is_local and not self.common_test
+
 
 class Schema(Record):
     """Encoding of samples and labels; a model can be built and used with it, without the training data."""

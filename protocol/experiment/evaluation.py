@@ -47,11 +47,18 @@ def is_evaluated_throughout(experiment: Experiment, device: int) -> bool:
     """
     which = experiment.training.evaluate
     if isinstance(which, str):
-        return which == "all"
+        return which != "mean"
     sample = stream(experiment.seed, Purpose.EVALUATED_DEVICES).permutation(honest_devices(experiment))[
         :which
     ]
     return device in sample or device < experiment.aggregation.num_servers
+
+
+def devices_with_parts(experiment: Experiment) -> Sequence[int]:
+    """Return the devices among which a common test set is split. Clients with a server's model score none."""
+    if experiment.training.evaluate != "split" or not experiment.classifies:
+        return ()
+    return honest_devices(experiment) if experiment.model.local else averaged_devices(experiment)
 
 
 def averaged_devices(experiment: Experiment) -> Sequence[int]:

@@ -31,6 +31,8 @@ class ClassReport(Message):
     """Accuracy of always predicting the most frequent class of the test set."""
     counts: tuple[ClassCount, ...] | None = None
     """None for a common test set, which needs no pooling; empty if there are too many classes."""
+    is_part: bool = False
+    """Whether the device has scored only its part of a common test set, so that it compares with no other."""
 
 
 def count_metrics(counts: Sequence[ClassCount]) -> dict[str, float]:

@@ -6,7 +6,7 @@ from tests.support.rehearsal import experiment_of, rehearse
 
 
 def test_round_without_its_last_evaluation_is_not_done(monkeypatch):
-    def stop(_):
+    def stop(*_):
         raise Terminated("terminated")
 
     monkeypatch.setattr(Trainer, "evaluate", stop)

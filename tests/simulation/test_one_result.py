@@ -71,7 +71,7 @@ def draw(seed):
         return Plan("scripts", faults, settings, seed=seed)
     training = {
         "evaluate_every": random.choice((0, 1, 3)),
-        "evaluate": random.choice(("all", "all", "mean", 2)),
+        "evaluate": random.choice(("split", "all", "mean", 2)),
     }
     settings["training"] = {"local_steps": 1} | training
     if kind == "budgets":

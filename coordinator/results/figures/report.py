@@ -42,6 +42,7 @@ from coordinator.results.figures.drawing import (
 )
 from coordinator.results.figures.series import (
     LinkLoss,
+    band_note,
     consensus,
     link_losses,
     mean_stages_wall_s,
@@ -163,7 +164,7 @@ def draw_score(axes: Axes, runs: Mapping[str, History]) -> None:
     started = next(iter(runs.values())).started
     score, is_logged = started.score.name, started.has_script
     has_mean = any(run.mean_model for run in runs.values())
-    aside = "averaged model; bar: devices" if has_mean else "mean and range over devices"
+    aside = "averaged model; bar: devices" if has_mean else band_note(runs.values())
     dress(axes, score if is_logged else f"test {score}", "round", score, aside=aside)
     curves = {}
     for number, (name, run) in enumerate(runs.items()):

@@ -4,6 +4,7 @@ Rounds count from 1, as in the live view. Seconds are host seconds.
 """
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass
 from statistics import fmean
 
@@ -48,6 +49,11 @@ def progress_of(run: History, metric: str) -> DeviceCurve:
     """Return the curve of a metric of the averaged model, or that over devices if the run has none."""
     of_mean = run.mean_model_curves.get(metric)
     return of_mean.over([0]) if of_mean else over_devices(run, metric)
+
+
+def band_note(runs: Iterable[History]) -> str:
+    """Return what the line and the band of a metric show."""
+    return "mean and range over devices" + ", on test parts" * any(run.has_parts for run in runs)
 
 
 def link_losses(run: History) -> list[LinkLoss]:

@@ -6,7 +6,7 @@ from pathlib import Path
 from matplotlib.figure import Figure
 
 from coordinator.results.figures.drawing import PALE, RUN_STYLES, default_style, dress, save_whole
-from coordinator.results.figures.series import progress_of
+from coordinator.results.figures.series import band_note, progress_of
 from coordinator.results.history.history import History
 
 
@@ -21,7 +21,7 @@ def draw_stages(stages: Mapping[str, History], path: Path) -> None:
     if not metrics:
         return
     has_mean = any(run.mean_model for run in stages.values())
-    aside = "averaged model, where evaluated" if has_mean else "mean and range over devices"
+    aside = "averaged model, where evaluated" if has_mean else band_note(stages.values())
     figure = Figure(figsize=(4.6 * len(metrics), 3.9), dpi=140, layout="constrained")
     for axes, metric in zip(figure.subplots(1, len(metrics), squeeze=False)[0], metrics, strict=True):
         dress(axes, metric, "round", metric, aside=aside)

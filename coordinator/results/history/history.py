@@ -36,7 +36,7 @@ from coordinator.results.log.value_totals import ValueTotals
 from protocol.errors import RunError
 from protocol.radio.analog_values import ERRORS
 from protocol.wire.class_counts import ROC_AUC, ClassReport
-from protocol.wire.messages.from_device import EpochCount, Report, Score
+from protocol.wire.messages.from_device import EpochCount, Report, Score, Scored
 
 T = TypeVar("T")
 
@@ -87,6 +87,8 @@ class History(Attendance):
         """Traffic of each device with the coordinator; empty without links between hosts."""
         self.curves: dict[str, ThinnedSeries] = {}
         """Training loss and metrics of the task."""
+        self.has_parts = False
+        """Whether devices have scored parts of a common test set in some rounds."""
         self.mean_model: MeanEvaluated | None = None
         """The newest evaluation of the averaged model."""
         self.mean_model_curves = defaultdict[str, ThinnedSeries](partial(ThinnedSeries, 1))
@@ -121,6 +123,12 @@ class History(Attendance):
         match event:
             case Report():
                 self._add_report(event)
+            case Scored():
+                totals = self.devices[event.device]
+                totals.metrics, totals.classes = (
+                    totals.metrics | event.metrics,
+                    event.classes or totals.classes,
+                )
             case Thinned():
                 self.devices[event.device].extend(event.totals)
                 self.influence.add_thinned(event)
@@ -226,6 +234,7 @@ class History(Attendance):
                     self.error_curves[name] = ThinnedSeries(self.num_devices)
                 self.error_curves[name].add(report.device, report.round, error)
         if report.classes:
+            self.has_parts |= report.classes.is_part
             self._last_classes.setdefault(report.round, {})[report.device] = report.classes
         for name, value in (report.metrics | {LOSS: report.loss}).items():
             if value is not None:

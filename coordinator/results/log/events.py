@@ -16,7 +16,7 @@ from coordinator.results.log.totals import DeviceTotals
 from protocol.host.loss import Cause
 from protocol.stored.formats.events import current_event
 from protocol.wire.messages.base import Message
-from protocol.wire.messages.from_device import Done, EpochCount, Report, Score, Way
+from protocol.wire.messages.from_device import Done, EpochCount, Report, Score, Scored, Way
 from protocol.wire.messages.validation import SiteVerdict
 from protocol.wire.sources import Source
 
@@ -334,6 +334,7 @@ Event: TypeAlias = Annotated[
     | Scheduled
     | Resumed
     | Report
+    | Scored
     | Consensus
     | MeanEvaluated
     | Thinned

@@ -16,7 +16,7 @@ from coordinator.results.log.events import (
 )
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals
-from protocol.wire.messages.from_device import Report
+from protocol.wire.messages.from_device import Report, Scored
 from protocol.wire.training_metrics import split_metrics
 
 
@@ -55,7 +55,7 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
                 removed[event.device].add(event)
                 _extend_(sources[event.device], event)
                 continue
-            case Report() | Died() | Left() | Finished() if event.device in removed:
+            case Report() | Scored() | Died() | Left() | Finished() if event.device in removed:
                 yield totals_of(event.device)
             case Transferred():
                 for device, counts in event.devices.items():

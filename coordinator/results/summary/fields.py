@@ -113,7 +113,7 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     score_mean: float | None
     """Score on the test set, mean over the surviving devices, at the last evaluation."""
     score_worst: float | None
-    """Score of the worst surviving device."""
+    """Score of the worst surviving device; None if the run was stopped while devices scored only parts."""
     scored_model: str = ""
     """The model that scripts have logged the score for, if it is not the saved one."""
     metrics_mean: dict[str, float] = {}

@@ -85,6 +85,8 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         means["rmse"] = sqrt(mean_over_devices(squares, run.started.num_test))
     scores = list(metrics.get(score.name, {}).values())
     mean, worst = (means[score.name], score.worst(scores)) if scores else (None, None)
+    if any(one.is_part for one in run.last_classes().values()):
+        worst = None
     aucs = {device: auc for device, auc in metrics.get(ROC_AUC, {}).items() if isfinite(auc)}
     round_wall_s = run.round_wall_s.values
     links = run.links.values()

@@ -113,7 +113,7 @@ def read_curves(
     target_models = []
     named_runs = []
     result = _AT_END
-    ends_apart = False
+    ends_apart = has_parts = False
     rows = []
     for name, group in zip(texts, groups, strict=True):
         seeds = []
@@ -132,6 +132,7 @@ def read_curves(
             columns.add(shown)
             if y in map(frames.metric_column, (score.name, *log.metrics)) or y.startswith(MEAN_MODEL):
                 models.append((variant, scored_model(run, shown)))
+                has_parts |= log.has_parts
             progress = _progress_column(log, frames.metric_column(score.name))
             target_models.append((variant, scored_model(run, progress)))
             named_runs.append((variant, run))
@@ -157,6 +158,10 @@ def read_curves(
     notes = [*sweep_notes(runs), *run_notes(runs)]
     if len({model for _, model in models}) > 1:
         notes.append(f"scores are those of {by_curves(models)}")
+    if has_parts and band == "device":
+        notes.append(
+            "until its last round, each device scores its own part of the test set, which widens the band"
+        )
     if ends_apart:
         notes.append("last points are the summaries' values, which are exact or pool the rows of all devices")
     notes += choice_notes(named_runs)

@@ -18,14 +18,13 @@ from protocol.components.loader import short
 from protocol.errors import HearsayError, RunError
 from protocol.experiment.checks.changing import is_endless
 from protocol.experiment.checks.trace import trace_key
-from protocol.experiment.evaluation import is_evaluated_throughout, next_evaluation
+from protocol.experiment.evaluation import next_evaluation
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.horizon import changes_earlier_rounds, has_special_last_round
 from protocol.host.storage.run_files import find_checkpoints
 from protocol.stored.reading import stored_experiment
 from protocol.stored.version import FORMAT, check_format
-from protocol.wire.class_counts import MAX_CLASSES_EACH_ROUND
 from protocol.wire.messages.from_device import Report
 from protocol.wording import first_few
 
@@ -104,9 +103,6 @@ def _in_longer_run(longer: Experiment, last_round: int, event: Event) -> Event |
     is_due = next_evaluation(longer, last_round) == last_round
     if isinstance(event, MeanEvaluated) and event.round == last_round and not is_due:
         return None
-    if isinstance(event, Report) and event.round == last_round:
-        if not (is_due and is_evaluated_throughout(longer, event.device) and event.loss is not None):
-            return event.model_copy(update={"metrics": {}, "classes": None})
-        if event.classes and len(event.classes.counts or ()) > MAX_CLASSES_EACH_ROUND:
-            return event.model_copy(update={"classes": event.classes.model_copy(update={"counts": ()})})
+    if isinstance(event, Report) and event.if_continued is not None:
+        return event.model_copy(update=dict(event.if_continued, if_continued=None))
     return event

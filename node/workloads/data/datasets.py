@@ -21,6 +21,7 @@ from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
 from node.workloads.data.held_out_groups import held_out_groups
 from node.workloads.data.image_reader import ImageUse, decoded, with_pixel_encoding
 from node.workloads.data.integers import for_model, inspect_integers
+from node.workloads.data.kept_batches import KeptBatches
 from node.workloads.data.kinds.built_in import find_built_in
 from node.workloads.data.kinds.custom import find_custom, takes_device, with_clients_of_function
 from node.workloads.data.kinds.image_folder import find_images
@@ -30,6 +31,7 @@ from node.workloads.data.kinds.table import find_table
 from node.workloads.data.labels import class_sizes, label_encoder, label_moments
 from node.workloads.data.reader import Array, Found, Reader, fingerprint
 from node.workloads.data.recipe_split import for_earlier_model, plain_splits, unfit_warning
+from node.workloads.data.scored_rows import stratified_parts
 from node.workloads.data.shared_source import SharedSamples, SharedSource
 from node.workloads.data.sharing import sharing_warnings
 from node.workloads.data.split import (
@@ -64,10 +66,12 @@ from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.site_files import is_per_device, of_device
-from protocol.experiment.evaluation import reads_only_test_file
+from protocol.experiment.evaluation import devices_with_parts, reads_only_test_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners, num_clients
 from protocol.experiment.sections.learning import Data, Model
+from protocol.experiment.workers import worker_size
+from protocol.host.cgroup import free_memory_bytes
 from protocol.partition import Indices, Labels, partition, too_few_samples
 from protocol.stored.evaluated_run import evaluated_data
 from protocol.stored.fixed_schema import as_declared, fixed_schema
@@ -135,7 +139,24 @@ class DeviceData:
             if experiment.has_final_rounds
             else None,
             clients=ClientSamples(parts[training.start :], read) if experiment.data.clients else None,
+            test_part=self._test_part(schema),
             warnings=tuple(warnings),
+        )
+
+    def _test_part(self, schema: Schema) -> Indices | None:
+        """Return the device's part of a common test set; None if it scores all rows."""
+        if self.summary.has_own_test or not (parts := once(DeviceData._test_parts, self, schema)):
+            return None
+        devices = devices_with_parts(self.experiment)
+        return parts[(devices.index(self.device) if self.device in devices else self.device) % len(parts)]
+
+    def _test_parts(self, schema: Schema) -> list[Indices]:
+        max_parts = len(devices_with_parts(self.experiment))
+        if max_parts < 2 or schema.labels.kind not in ("classes", "probabilities"):
+            return []
+        labels = label_encoder(schema.labels)((self.found.test or self.found.samples).labels(self.rows.test))
+        return stratified_parts(
+            labels if labels.ndim == 1 else labels.argmax(1), max_parts, self.experiment.seed
         )
 
     def _all_rows(self, mine: Indices) -> Indices:
@@ -193,10 +214,20 @@ class DeviceData:
         samples = found.samples.encoded(schema.columns)
         reader = samples if found.test is None else found.test.encoded(schema.columns)
         test = partial(self._source, reader, self.rows.test, schema)
-        if current_turn() and not self.summary.is_local and not decoded(reader, schema.pixels).is_lazy:
+        if decoded(reader, schema.pixels).is_lazy:
+            kept = self._kept_in_memory(test())
+            return samples, lambda: kept, parts, tuple(warnings)
+        if current_turn() and not self.summary.is_local:
             shared = partial(SharedSource, SharedSamples(test, len(self.rows.test)))
             return samples, shared, parts, tuple(warnings)
         return samples, test, parts, tuple(warnings)
+
+    def _kept_in_memory(self, test: SampleSource) -> OnDemand:
+        """Return a lazy test set that keeps its batches; all devices use a quarter of the free memory."""
+        assert isinstance(test, OnDemand)
+        num_sharing = 1 if self.summary.is_local else worker_size(self.experiment)
+        max_bytes = free_memory_bytes() * num_sharing // (4 * self.experiment.devices)
+        return replace(test, read=KeptBatches(test.read, max_bytes))
 
     def parts(self, schema: Schema, tell: Callable[[str], None] | None = None) -> list[Indices]:
         """Return the training indices of each device or client with these data; tell: as in `partition`."""

@@ -555,12 +555,13 @@ class Training(Section):
     """Number of initial rounds in which devices also measure the constants of the convergence bounds, at the
     cost of three extra gradients each. `hearsay plan --from RUN` uses them."""
     evaluate: Annotated[
-        Annotated[int, Field(ge=1), Tag("number")] | Annotated[Literal["all", "mean"], Tag("word")],
+        Annotated[int, Field(ge=1), Tag("number")] | Annotated[Literal["split", "all", "mean"], Tag("word")],
         NUMBER_OR_WORD,
-    ] = "all"
-    """Which models are evaluated during the run. `all`: that of every device. `mean`: the averaged model,
-    once, outside simulated time and energy; the coordinator receives the models for it. A number: so
-    many devices, drawn once. Every device is evaluated after its last round in any case."""
+    ] = "split"
+    """Which models are evaluated during the run. `all`: that of every device. `split`: the same, but in a
+    classification each device scores only its part of a common test set. `mean`: the averaged model, once,
+    outside simulated time and energy; the coordinator receives the models for it. A number: so many devices,
+    drawn once. After its last round, every device is evaluated on its whole test set in any case."""
     evaluate_every: Annotated[int, Field(ge=0)] = 1
     """Number of rounds between evaluations on the test set. 0 evaluates only after the last round."""
     options: Options = ()

@@ -68,6 +68,7 @@ FORMER_DEFAULTS: Mapping[Release, Mapping[str, object]] = {
         "radio.grid": "continuous",
         "radio.sensing": "graph",
         "training.channels_last": False,
+        "training.evaluate": "all",
         "validation.cap_loss": False,
     },
 }

@@ -272,6 +272,13 @@ class Charge(NamedTuple):
     """That harvest, including any that a full battery could not store."""
 
 
+class Evaluation(Message):
+    """The fields of a report that an evaluation fills."""
+
+    metrics: dict[str, float] = Field(default_factory=dict)
+    classes: ClassReport | None = None
+
+
 class Report(Message):
     """Device: a round is done. A binary consensus sample follows, float32 little-endian."""
 
@@ -290,6 +297,8 @@ class Report(Message):
     """Metrics of the task on the test set; empty if the round was not evaluated."""
     classes: ClassReport | None = None
     """None unless a classification was evaluated."""
+    if_continued: Evaluation | None = None
+    """In a device's last round: what a longer run would report in place of the final scores."""
     bytes_sent: int
     links: dict[int, LinkReport]
     dropped: dict[str, int]
@@ -350,6 +359,13 @@ class Report(Message):
         """Whether training diverged: a parameter or a loss is not finite."""
         losses = (self.loss, self.metrics.get("test_loss"))
         return not self.finite or not all(isfinite(loss) for loss in losses if loss is not None)
+
+
+class Scored(Evaluation):
+    """Device: its final scores, if it has not known in its last round that no other would follow."""
+
+    kind: Literal["scored"] = "scored"
+    device: NonNegativeInt
 
 
 class Routes(Message):
@@ -453,6 +469,7 @@ FromDevice: TypeAlias = Annotated[
     | Rejoin
     | Routes
     | Report
+    | Scored
     | Gains
     | Working
     | Waiting

@@ -77,7 +77,7 @@ def draw_settings(seed):
     evaluation = {"training.evaluate_every": int(rng.choice([0, 1, 2, 3]))}
     for choices in (
         [ENDINGS[seed % len(ENDINGS)]],
-        [{"training.evaluate": one} for one in ("all", "mean", 2)],
+        [{"training.evaluate": one} for one in ("split", "mean", 2)],
     ):
         choice = choices[rng.integers(len(choices))]
         try:

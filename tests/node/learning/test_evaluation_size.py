@@ -63,3 +63,22 @@ def test_only_built_in_tasks_get_large_batches(monkeypatch):
     )
     assert sizes == [200, 64, 64, 64, 8]
     assert large == pytest.approx(small, rel=1e-6)
+
+
+def test_batches_are_halved_until_they_fit(monkeypatch):
+    x, y = torch.randn(200, 8, generator=torch.Generator().manual_seed(0)), torch.arange(200) % 3
+    model = build(Model(kind="mlp"), (8,), 3, seed=1)
+    expected = Trainer(model, share_of(x, y, x, y), Training(), seed=1, device=0).evaluate()
+    sizes = []
+
+    def forward(module, batch):
+        if len(batch) > 40:
+            raise torch.OutOfMemoryError
+        sizes.append(len(batch))
+        return module(batch)
+
+    monkeypatch.setattr("node.learning.supervised.forward", forward)
+    trainer = Trainer(model, share_of(x, y, x, y), Training(), seed=1, device=0)
+    assert trainer.evaluate() == pytest.approx(expected, rel=1e-6)
+    assert sum(sizes) == 200
+    assert max(sizes) > 20

@@ -1,8 +1,7 @@
-"""Which rounds and devices `training.evaluate` selects, what it rules out, and when a plan suggests it."""
+"""Which rounds and devices `training.evaluate` selects, and what it rules out."""
 
 import pytest
 
-from coordinator.results.summary.evaluation_cost import evaluation_warnings
 from protocol.errors import BadInput
 from protocol.experiment.evaluation import is_evaluated_throughout, next_evaluation
 from protocol.experiment.files.toml_file import load
@@ -33,25 +32,6 @@ def test_sample_has_only_honest_devices(small, number, expected):
     ],
 )
 def test_mean_is_refused_by_name(small, setting, named):
-    with pytest.raises(BadInput, match=r'set training\.evaluate to "all"') as raised:
+    with pytest.raises(BadInput, match=r'set training\.evaluate to "split"') as raised:
         require_standalone(load(small, ["training.evaluate=mean", setting]))
     assert named in str(raised.value)
-
-
-@pytest.mark.parametrize(
-    ("settings", "num_test", "expected"),
-    [
-        ([], 10_000, "about 99% of the computing"),
-        (['model.local=["*.bias"]'], 10_000, "training.evaluate = 4"),
-        ([], 300, ""),
-        (["training.evaluate=mean"], 10_000, ""),
-        (["training.evaluate=32"], 100_000, "each of 32 devices"),
-        (["aggregation.kind=server"], 10_000, ""),
-        (["training.local_steps=200"], 10_000, ""),
-    ],
-)
-def test_warning_that_evaluation_dominates(small, settings, num_test, expected):
-    experiment = load(small, ["devices=64", *settings])
-    sizes = {"num_samples": [900] * 64, "num_test": num_test, "num_parameters": 50_000}
-    warnings = evaluation_warnings(experiment, **sizes, flops_per_sample=0)
-    assert [expected in line for line in warnings] == [True] * bool(expected)
