@@ -1,10 +1,13 @@
 """Reads contact traces: lines `t i j` of SocioPatterns, intervals, and events of the ONE simulator."""
 
 import re
+from array import array
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 
 import numpy as np
 
@@ -27,6 +30,7 @@ _MINUTES = re.compile(r"[_(\[]m[)\]]?$", re.IGNORECASE)
 _OF_MESSAGES = {"C", "S", "DE", "A", "DR", "R"}
 _CONN = re.compile(r"^[^#%\n]*\bCONN\b", re.MULTILINE)
 _LASTING = re.compile(r"(?:t_?|time_?)?(?:duration|end|stop)(?:_?time)?(?![a-z])", re.IGNORECASE)
+_FILLED_LINE = re.compile(r"\S.*")
 _STATE = re.compile(r"\b(?:up|down)\b", re.IGNORECASE)
 
 
@@ -53,18 +57,22 @@ class ContactTrace:
     """All contacts of a trace; times count from the beginning of the first."""
 
     roll: Roll
-    contacts: list[tuple[str, str, int, int]]
-    """Two devices, and when their contact begins and ends [us]."""
+    contacts: Iterator[tuple[str, str, int, int]]
+    """Two devices, and when their contact begins and ends [us]. They can be read once."""
     length_us: int
 
 
 def read_contacts(text: str, reading: Reading) -> ContactTrace:
     """Read a trace in any of the formats; raises BadInput."""
-    has_events = _CONN.search(text) or 2 * len(_STATE.findall(text)) > len(re.findall(r"\S.*", text))
+    has_events = _CONN.search(text) or 2 * _count(_STATE, text) > _count(_FILLED_LINE, text)
     if has_events:
         return _read_events(text, reading)
     form = next((form for form in INTERVALS if has_header(text, form)), None)
     return _read_intervals(read_table(text, form, reading)) if form else _read_lines(text, reading)
+
+
+def _count(pattern: re.Pattern[str], text: str) -> int:
+    return sum(1 for _ in pattern.finditer(text))
 
 
 def _read_intervals(table: Table) -> ContactTrace:
@@ -73,12 +81,11 @@ def _read_intervals(table: Table) -> ContactTrace:
     begins_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
     lengths_us = table.times_us("end") - begins_us if "end" in table.places else _durations_us(table)
     if lengths_us.min() < 0:
-        raise table.error(
-            table.rows[int(np.argmax(lengths_us < 0))], "the contact ends before it begins; correct its times"
-        )
+        line = table.rows.lines[np.argmax(lengths_us < 0)]
+        raise table.reading.error(line, "the contact ends before it begins; correct its times")
     begins_us -= begins_us.min()
     ends_us = begins_us + np.maximum(lengths_us, 1)  # a contact of a moment counts, too
-    found = list(zip(ends[0], ends[1], begins_us.tolist(), ends_us.tolist(), strict=True))
+    found = zip(ends[0], ends[1], map(int, begins_us), map(int, ends_us), strict=True)
     return ContactTrace(roll, found, int(ends_us.max()))
 
 
@@ -98,7 +105,7 @@ def _read_lines(text: str, reading: Reading) -> ContactTrace:
     times_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
     times_us -= times_us.min()
     step_us = int(np.gcd.reduce(times_us, initial=LINE_US))  # other sensors have a finer clock
-    found = [(i, j, at_us, at_us + step_us) for at_us, i, j in zip(times_us.tolist(), *ends, strict=True)]
+    found = ((i, j, at_us, at_us + step_us) for at_us, i, j in zip(map(int, times_us), *ends, strict=True))
     return ContactTrace(roll, found, int(times_us.max()) + step_us)
 
 
@@ -107,23 +114,29 @@ def _read_events(text: str, reading: Reading) -> ContactTrace:
     table.column("event", _read_event)
     times_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
     times_us -= times_us.min()
-    events = defaultdict[tuple[str, ...], dict[int, set[bool]]](dict)
-    after_state, states = table.places["state"] + 1, table.column("state", _read_state)
-    for row, at_us, i, j, is_up in zip(table.rows, times_us.tolist(), *ends, states, strict=True):
-        interface = "".join(row.cells[after_state : after_state + 1])
-        events[min(i, j), max(i, j), interface].setdefault(at_us, set()).add(is_up)
+    rows: dict[tuple[str, str, str], array[int]] = defaultdict(partial(array, "I"))
+    interfaces, states = table.rows.column(table.places["state"] + 1), table.column("state", _read_state)
+    for row, (i, j, interface) in enumerate(zip(*ends, interfaces, strict=True)):
+        rows[min(i, j), max(i, j), interface].append(row)
     last_us = int(times_us.max())
-    found = [(i, j, *span) for (i, j, _), of_pair in events.items() for span in _spans(of_pair, last_us)]
-    return ContactTrace(roll, found, max([last_us, 1, *(end_us for *_, end_us in found)]))
+
+    def contacts() -> Iterator[tuple[str, str, int, int]]:
+        for (i, j, _), of_pair in rows.items():
+            events = ((int(times_us[row]), states[row]) for row in of_pair)
+            yield from ((i, j, *span) for span in _spans(events, last_us))
+
+    length_us = max((end_us for *_, end_us in contacts()), default=1)
+    return ContactTrace(roll, contacts(), max(last_us, length_us))
 
 
-def _spans(events: Mapping[int, set[bool]], last_us: int) -> Iterator[tuple[int, int]]:
-    """Yield beginning and end of each contact of a pair; events: time -> whether it goes up, down, or both.
+def _spans(events: Iterable[tuple[int, bool]], last_us: int) -> Iterator[tuple[int, int]]:
+    """Yield beginning and end of each contact of a pair; events: times, and whether it goes up or down.
 
     Both at once continue a contact, or are one of a moment. So the order of lines does not matter.
     """
     since_us = None
-    for at_us, states in sorted(events.items()):
+    for at_us, at_once in groupby(sorted(events), itemgetter(0)):
+        states = {is_up for _, is_up in at_once}
         if since_us is None and states == {True, False}:
             yield at_us, at_us + 1
         elif since_us is None and states == {True}:

@@ -10,6 +10,7 @@ from math import fsum
 
 from coordinator.network.traces.text.names import Roll, read_names
 from coordinator.network.traces.text.reading import Reading
+from coordinator.network.traces.text.rows import Rows
 from coordinator.network.traces.text.table import TIME_NAMES, Format, Table, read_table
 from coordinator.network.traces.text.times import read_iso_us
 from coordinator.network.traces.text.values import read_name, read_number
@@ -60,7 +61,7 @@ def read_links(text: str, reading: Reading) -> LinkTrace:
         found[src, channel].append((time_us, dst, ratio))
     return LinkTrace(
         roll,
-        {key: list(_by_time(rows)) for key, rows in sorted(found.items())},
+        {key: list(_by_time(found.pop(key))) for key in sorted(found)},
         max(int(times_us.max()), _stop_us(table) or begin_us) - begin_us,
         has_zeros=0 in ratios,
     )
@@ -69,7 +70,7 @@ def read_links(text: str, reading: Reading) -> LinkTrace:
 def _of_single_links(table: Table) -> Table:
     """Leave out the rows without sender or receiver, in which k7 has means of many links."""
     src, dst = table.places["src"], table.places["dst"]
-    rows = [row for row in table.rows if row.cells[src] and row.cells[dst]]
+    rows = Rows(row for row in table.rows if row.cells[src] and row.cells[dst])
     if not rows:
         raise BadInput(f"{table.source}: has no row with both src and dst; name a trace of single links")
     return replace(table, rows=rows)

@@ -4,14 +4,15 @@ The format is recognised by its content, since the copy in a run folder has anot
 """
 
 import re
-from collections.abc import Sequence
+from array import array
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 from coordinator.network.cells import CellRow
 from coordinator.network.traces.movement.tracks import PositionTrace, Waypoint, tracks_of
 from coordinator.network.traces.text.lines import head_of, separator_of, split_rows
-from coordinator.network.traces.text.names import roll_of
 from coordinator.network.traces.text.reading import Reading
+from coordinator.network.traces.text.rows import Rows
 from coordinator.network.traces.text.values import MAX_S, SECOND_US, read_number
 
 _MARK_3D = re.compile(r'^"?#\s*3D\b', re.MULTILINE)
@@ -43,14 +44,13 @@ def is_bonnmotion(text: str, source: str) -> bool:
 def read_bonnmotion(text: str, reading: Reading) -> PositionTrace:
     """Read a trace, whose devices are named by their order from 0 on; raises BadInput."""
     separator = separator_of(text)
-    rows = split_rows(text, separator, reading.source)
+    rows = Rows(split_rows(text, separator, reading.source))
     lines = [_leading_numbers(row, separator) for row in rows]
     strides = [4] if _MARK_3D.search(head_of(text)) else _strides(lines)
     if len(strides) > 1:
         reading.warn("is read as BonnMotion's t x y; if its waypoints are t x y z, add a first line #3D")
     stride = strides[0] if strides else max(_WAYPOINT, key=lambda k: sum(not _fault(one, k) for one in lines))
-    waypoints = list[Waypoint]()
-    for device, (row, line) in enumerate(zip(rows, lines, strict=True)):
+    for row, line in zip(rows, lines, strict=True):
         words = row.filled[len(line) :]
         if fault := f"{words[0][:40]!r} is not a number" if words else _fault(line, stride):
             raise reading.error(
@@ -58,17 +58,20 @@ def read_bonnmotion(text: str, reading: Reading) -> PositionTrace:
                 f"{fault}; expected BonnMotion's waypoints {_WAYPOINT[stride]} in the order of time, or a "
                 "header that names the columns time, device, x and y",
             )
-        # Of waypoints within a microsecond, the last one counts.
-        places = {round(line[k] * SECOND_US): line[k + 1 : k + stride] for k in range(0, len(line), stride)}
-        waypoints += [Waypoint(row.line, at_us, str(device), tuple(place)) for at_us, place in places.items()]
-    times_us = [waypoint.time_us for waypoint in waypoints]
-    roll = roll_of((waypoint.name, waypoint.line) for waypoint in waypoints)
-    tracks = tracks_of(waypoints, min(times_us), reading)
-    return PositionTrace(roll, tracks, max(times_us) - min(times_us), "bonnmotion")
+
+    def waypoints() -> Iterator[Waypoint]:
+        for device, (number, line) in enumerate(zip(rows.lines, lines, strict=True)):
+            # Of waypoints within a microsecond, the last one counts.
+            starts = {round(line[k] * SECOND_US): k for k in range(0, len(line), stride)}
+            for at_us, k in starts.items():
+                yield Waypoint(number, at_us, str(device), tuple(line[k + 1 : k + stride]))
+
+    roll, tracks = tracks_of(waypoints(), round(min(line[0] for line in lines) * SECOND_US), reading)
+    return PositionTrace(roll, tracks, max(int(one.times_us[-1]) for one in tracks.values()), "bonnmotion")
 
 
-def _leading_numbers(row: CellRow, separator: str) -> list[float]:
-    numbers = []
+def _leading_numbers(row: CellRow, separator: str) -> Sequence[float]:
+    numbers = array("d")
     for cell in row.filled:
         try:
             numbers.append(read_number(cell, separator=separator))

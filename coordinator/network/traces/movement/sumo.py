@@ -1,7 +1,7 @@
 """Reads the floating-car data of SUMO: the XML of `--fcd-output`, or the CSV of SUMO or of its `xml2csv`."""
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -9,10 +9,12 @@ from xml.parsers import expat
 
 import numpy as np
 
+from coordinator.network.cells import CellRow
 from coordinator.network.traces.movement.degrees import in_metres
 from coordinator.network.traces.movement.tracks import PositionTrace, Waypoint, tracks_of
-from coordinator.network.traces.text.names import roll_of, warn_of_spellings
+from coordinator.network.traces.text.names import warn_of_spellings
 from coordinator.network.traces.text.reading import Reading
+from coordinator.network.traces.text.rows import Rows
 from coordinator.network.traces.text.table import TIME_NAMES, Format, has_header, read_table
 from coordinator.network.traces.text.values import SECOND_US, read_number, read_seconds_us
 from protocol.data.spelling import listed
@@ -50,6 +52,10 @@ class _Record(NamedTuple):
     attributes: Mapping[str, str]
 
 
+_Parsed = tuple[set[int], Callable[[], Iterator[_Record]], str]
+"""The time steps, a function that yields the records, and the separator with which numbers are read."""
+
+
 def is_sumo(text: str) -> bool:
     """Say whether a text is XML, or has the columns of floating-car data."""
     return _is_xml(text) or any(has_header(text, form) for form in _TABLES)
@@ -62,12 +68,14 @@ def _is_xml(text: str) -> bool:
 def read_sumo(text: str, reading: Reading) -> PositionTrace:
     """Read a trace, which lasts from its first time step to its last; raises BadInput."""
     steps_us, records, separator = _from_xml(text, reading) if _is_xml(text) else _from_table(text, reading)
-    if not records:
+    if not any(records()):
         raise BadInput(f"{reading.source}: has no vehicle and no person; simulate longer, or add routes")
-    vehicles = {record.attributes.get("id") for record in records if record.kind == "vehicle"}
-    axes = "xyz" if any("z" in record.attributes for record in records) else "xy"
-    waypoints, moving = list[Waypoint](), set[str]()
-    for line, time_us, kind, attributes in records:
+    vehicles = {record.attributes.get("id") for record in records() if record.kind == "vehicle"}
+    axes = "xyz" if any("z" in record.attributes for record in records()) else "xy"
+    begin_us, moving = min(steps_us), set[str]()
+
+    def waypoint(record: _Record) -> Waypoint:
+        line, time_us, kind, attributes = record
         if lacking := [key for key in ("id", "x", "y") if key not in attributes]:
             raise reading.error(line, f"the {kind} has no {lacking[0]}; list it in --fcd-output.attributes")
         name, numbers = attributes["id"], {}
@@ -80,24 +88,20 @@ def read_sumo(text: str, reading: Reading) -> PositionTrace:
             name = f"{kind} {name}"
         if numbers.pop("speed"):
             moving.add(name)
-        waypoints.append(Waypoint(line, time_us, name, tuple(numbers.values())))
-    begin_us = min(steps_us)
-    tracks = in_metres(tracks_of(waypoints, begin_us, reading), reading)
+        return Waypoint(line, time_us, name, tuple(numbers.values()))
+
+    roll, listed_tracks = tracks_of(map(waypoint, records()), begin_us, reading)
+    tracks = in_metres(listed_tracks, reading)
     warn_of_spellings([name for name in tracks if "." not in name[:-1]], reading)  # flows count 1.0, 1.1, ...
     stationary = {name for name, track in tracks.items() if not track.times_us[-1]} - moving
+    in_order_us = np.array(sorted(steps_us)) - begin_us
     return PositionTrace(
-        roll_of((waypoint.name, waypoint.line) for waypoint in waypoints),
-        tracks,
-        max(steps_us) - begin_us,
-        "vehicles",
-        frozenset(stationary),
-        np.unique(steps_us) - begin_us,
+        roll, tracks, max(steps_us) - begin_us, "vehicles", frozenset(stationary), in_order_us
     )
 
 
-def _from_xml(text: str, reading: Reading) -> tuple[list[int], list[_Record], str]:
-    """Return the time steps, the records, and the separator of cells with which numbers are read."""
-    parser, steps_us, records, open_tags = expat.ParserCreate(), list[int](), list[_Record](), list[str]()
+def _from_xml(text: str, reading: Reading) -> _Parsed:
+    parser, steps_us, rows, open_tags = expat.ParserCreate(), list[int](), Rows(), list[str]()
 
     def start(tag: str, attributes: dict[str, str]) -> None:
         line = parser.CurrentLineNumber
@@ -111,8 +115,8 @@ def _from_xml(text: str, reading: Reading) -> tuple[list[int], list[_Record], st
         elif tag in _KINDS:
             if "timestep" not in open_tags:
                 raise reading.error(line, f"the {tag} has no time; put it into a <timestep>")
-            kept = {key: attributes[key] for key in _READ[:5] if key in attributes}
-            records.append(_Record(line, steps_us[-1], tag, kept))
+            kept = (attributes.get(key, "").replace("\n", " ") for key in _READ[:5])
+            rows.append(CellRow(line, [str(steps_us[-1]), tag, *kept]))
         open_tags.append(tag)
 
     def refuse_entity(*_: object) -> None:
@@ -127,13 +131,19 @@ def _from_xml(text: str, reading: Reading) -> tuple[list[int], list[_Record], st
             f"is not complete XML ({expat.ErrorString(error.code)}); name the file of a finished simulation"
         )
         raise reading.error(error.lineno, what) from error
-    return steps_us, records, " "
+
+    def records() -> Iterator[_Record]:
+        for line, (time_us, kind, *cells), _ in rows:
+            yield _Record(
+                line, int(time_us), kind, {key: one for key, one in zip(_READ, cells, strict=False) if one}
+            )
+
+    return set(steps_us), records, " "
 
 
-def _from_table(text: str, reading: Reading) -> tuple[list[int], list[_Record], str]:
-    """Return the same as `_from_xml`."""
+def _from_table(text: str, reading: Reading) -> _Parsed:
     table = read_table(text, next(form for form in _TABLES if has_header(text, form)), reading)
-    if any(_CLOCK.fullmatch(row.cells[table.places["time"]]) for row in table.rows[:1]):
+    if _CLOCK.fullmatch(next(table.rows.column(table.places["time"]))):
         times_us = table.column("time", partial(_read_time_us, separator=table.separator))
     else:  # SUMO counts seconds, also where they are in the range of Excel's dates
         times_us = replace(table, reading=replace(reading, date_format="seconds")).times_us().tolist()
@@ -161,7 +171,7 @@ def _from_table(text: str, reading: Reading) -> tuple[list[int], list[_Record], 
                 if filled:
                     yield _Record(row.line, time_us, "person" if walks else kind or "vehicle", filled)
 
-    return times_us, list(records()), table.separator
+    return set(times_us), records, table.separator
 
 
 def _read_time_us(cell: str, *, separator: str) -> int:

@@ -1,5 +1,6 @@
 """The positions of a trace in any format, collected by device."""
 
+from array import array
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -7,7 +8,7 @@ from typing import Literal, NamedTuple
 
 import numpy as np
 
-from coordinator.network.traces.text.names import Roll
+from coordinator.network.traces.text.names import Roll, roll_of
 from coordinator.network.traces.text.reading import Reading
 from protocol.arrays import Floats, Int64s
 
@@ -47,15 +48,26 @@ class PositionTrace:
     """Times at which a simulator has listed all its vehicles, in ascending order."""
 
 
-def tracks_of(waypoints: Iterable[Waypoint], begin_us: int, reading: Reading) -> dict[str, Track]:
-    """Return the track of each device, with times from begin_us on; raises BadInput."""
-    found = defaultdict[str, dict[int, tuple[float, ...]]](dict)
+def tracks_of(
+    waypoints: Iterable[Waypoint], begin_us: int, reading: Reading
+) -> tuple[Roll, dict[str, Track]]:
+    """Return the names, and the track of each device with times from begin_us on; raises BadInput."""
+    found: dict[str, tuple[array[int], array[int], array[float]]]
+    found = defaultdict(lambda: (array("I"), array("q"), array("d")))
     for line, time_us, name, place in waypoints:
         if max(map(abs, place)) > MAX_M:
             raise reading.error(line, f"{place} is too far; expected metres up to {MAX_M:g}")
-        if found[name].setdefault(time_us - begin_us, place) != place:
-            raise reading.error(line, f"device {name[:40]!r} has two positions at this time; keep one")
-    return {
-        name: Track(np.array(sorted(places)), np.array([places[at_us] for at_us in sorted(places)]))
-        for name, places in found.items()
-    }
+        lines, times_us, coordinates_m = found[name]
+        lines.append(line)
+        times_us.append(time_us - begin_us)
+        coordinates_m.extend(place)
+    roll, tracks = roll_of((name, line) for name, (lines, *_) in found.items() for line in lines), {}
+    for name in list(found):
+        lines, times_us, coordinates_m = found.pop(name)
+        places_m = np.reshape(coordinates_m, (len(lines), -1))
+        distinct_us, firsts, ranks = np.unique(times_us, return_index=True, return_inverse=True)
+        if (differs := (places_m != places_m[firsts[ranks]]).any(axis=1)).any():
+            what = f"device {name[:40]!r} has two positions at this time; keep one"
+            raise reading.error(lines[differs.argmax()], what)
+        tracks[name] = Track(distinct_us, places_m[firsts])
+    return roll, tracks

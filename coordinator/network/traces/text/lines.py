@@ -2,7 +2,6 @@
 
 import csv
 import re
-import sys
 from collections.abc import Iterator
 from itertools import islice
 
@@ -12,13 +11,14 @@ from protocol.errors import BadInput
 _SEPARATORS = ";\t|,"
 """In this order, since commas may be decimal commas beside any other."""
 _NUM_SAMPLED = 100
+_LINE = re.compile("^.*", re.MULTILINE)
 _WORDS = re.compile(r'"([^"]*)"|(\d+[-/.]\w+[-/.]\d+ \d\d?:\S+(?: [AP]M\b)?|\S+)')
 """Between spaces, a date and its time of day are one cell."""
 
 
 def head_of(text: str) -> str:
     """Return the first lines of a text, from which its format follows."""
-    return "\n".join(text.split("\n", _NUM_SAMPLED)[:_NUM_SAMPLED]) + "\n"
+    return "".join(f"{line[0]}\n" for line in islice(_LINE.finditer(text), _NUM_SAMPLED))
 
 
 def separator_of(text: str, *, inline_comments: bool = True) -> str:
@@ -29,21 +29,19 @@ def separator_of(text: str, *, inline_comments: bool = True) -> str:
     return next(most, " ")
 
 
-def split_rows(text: str, separator: str, source: str, *, inline_comments: bool = True) -> list[CellRow]:
-    """Return the lines that have cells, without comments; raises BadInput that begins with source."""
-    rows = []
+def split_rows(text: str, separator: str, source: str, *, inline_comments: bool = True) -> Iterator[CellRow]:
+    """Yield the lines that have cells, without comments; raises BadInput that begins with source."""
     for number, line in _lines(text, inline_comments):
         try:
             cells = split_line(line, separator)
         except csv.Error as error:
             raise BadInput(f"{source}: line {number}: {error}; correct or remove this line") from error
         if any(cells) and not cells[0].startswith("# "):  # spreadsheets quote comments
-            rows.append(CellRow(number, cells))
-    return rows
+            yield CellRow(number, cells)
 
 
 def split_line(line: str, separator: str) -> list[str]:
-    """Return the cells of a line; equal ones are one object, since traces have millions of them."""
+    """Return the cells of a line."""
     if line.count(separator) < 2:  # lines that are typed by hand may mix separators
         line, separator = re.sub(r"[;|]" if separator in ";\t|" else r"[;|,]", " ", line), " "
     elif separator == " " and re.search(r"[,;]\s", line):
@@ -54,11 +52,12 @@ def split_line(line: str, separator: str) -> list[str]:
         cells = next(csv.reader([line], delimiter=separator, skipinitialspace=True))
     else:
         cells = line.split(separator)
-    return [sys.intern(cell.strip()) for cell in cells]
+    return [cell.strip() for cell in cells]
 
 
 def _lines(text: str, inline_comments: bool) -> Iterator[tuple[int, str]]:
-    for number, whole in enumerate(text.split("\n"), start=1):
+    for number, found in enumerate(_LINE.finditer(text), start=1):
+        whole = found[0]
         has_comment = "#" in whole if inline_comments else whole.lstrip().startswith("#")
         line = COMMENT.sub(r"\1", whole) if has_comment else whole
         if line.strip() and not line.lstrip().startswith(("%", "//")):

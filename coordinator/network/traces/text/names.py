@@ -67,10 +67,12 @@ def numbering(names: Sequence[str]) -> str:
 def read_names(table: Table, *columns: str) -> tuple[Roll, list[list[str]]]:
     """Return all names, and those in each of one or two columns; raises BadInput if a row has one twice."""
     found = [table.column(column, read_name) for column in columns]
-    for row, first, *others in zip(table.rows, *found, strict=True):
+    for line, first, *others in zip(table.rows.lines, *found, strict=True):
         if first in others:
-            raise table.error(row, f"device {first[:40]!r} is at both ends; expected two different devices")
-    roll = roll_of((name, row.line) for names in found for name, row in zip(names, table.rows, strict=True))
+            raise table.reading.error(
+                line, f"device {first[:40]!r} is at both ends; expected two different devices"
+            )
+    roll = roll_of(mention for names in found for mention in zip(names, table.rows.lines, strict=True))
     _warn_of_values(roll.names, table, columns)
     warn_of_spellings(roll.names, table.reading)
     is_certain = table.labels or "event" in table.places  # the word CONN shows the order

@@ -2,9 +2,10 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
+from itertools import chain, filterfalse
 from math import inf
 from typing import NamedTuple, TypeVar
 
@@ -13,9 +14,10 @@ import numpy as np
 from coordinator.network.cells import CellRow, number
 from coordinator.network.traces.text.lines import head_of, separator_of, split_line, split_rows
 from coordinator.network.traces.text.reading import Reading
+from coordinator.network.traces.text.rows import Rows
 from coordinator.network.traces.text.times import Times
 from coordinator.network.traces.text.values import is_time, read_number
-from protocol.arrays import Int64s
+from protocol.arrays import Floats, Int64s
 from protocol.data.dates import is_date
 from protocol.data.spelling import POINT_OR_THOUSANDS, listed
 from protocol.errors import BadInput
@@ -23,6 +25,8 @@ from protocol.host.notes import note
 
 T = TypeVar("T")
 
+_NUM_REMEMBERED = 2**14
+"""Different cells of a column whose values are reused."""
 TIME_NAMES = "t time timestamp datetime date seconds"
 _UNIT = re.compile(r"[ _]*[(\[](s|m)[)\]]$|_(s|m)$")
 _OTHER_UNIT = re.compile(
@@ -57,7 +61,7 @@ class Format(NamedTuple):
 class Table:
     """The rows of a trace, and the place of each column."""
 
-    rows: list[CellRow]
+    rows: Rows
     places: dict[str, int]
     reading: Reading
     separator: str
@@ -78,45 +82,45 @@ class Table:
     @cached_property
     def times(self) -> Times:
         """The reader of the columns `time` and `end`, which have one notation; raises BadInput."""
-        places, lines = (
-            [self.places[name] for name in ("time", "end") if name in self.places],
-            dict[str, int](),
-        )
-        for row in self.rows:
-            for place in places:
-                lines.setdefault(row.cells[place], row.line)
-        return Times(lines, self.label("time"), self.separator, self.reading)
+        places = [self.places[name] for name in ("time", "end") if name in self.places]
+        cells = ((row.cells[place], row.line) for row in self.rows for place in places)
+        return Times(cells, self.label("time"), self.separator, self.reading)
 
     def column(self, name: str, read: Callable[[str], T]) -> list[T]:
         """Return the values of a column; read raises ValueError with what it expects, and this BadInput."""
-        place, known = self.places[name], dict[str, T]()
-        for row in self.rows:
-            if (cell := row.cells[place]) not in known:
-                try:
-                    known[cell] = read(cell)
-                except ValueError as error:
-                    raise self.error(row, f"{name} is {cell[:40]!r}; expected {error}") from error
-        return [known[row.cells[place]] for row in self.rows]
+        return list(self._values(name, read))
 
-    def numbers(self, name: str) -> list[float]:
+    def _values(self, name: str, read: Callable[[str], T]) -> Iterator[T]:
+        read = lru_cache(_NUM_REMEMBERED)(read)
+        for line, cell in zip(self.rows.lines, self.rows.column(self.places[name]), strict=True):
+            try:
+                yield read(cell)
+            except ValueError as error:
+                raise self.reading.error(line, f"{name} is {cell[:40]!r}; expected {error}") from error
+
+    def numbers(self, name: str) -> Floats:
         """Return a column of numbers; raises BadInput."""
         self._check_points(name)
-        return self.column(name, partial(read_number, separator=self.separator))
+        return np.fromiter(self._values(name, partial(read_number, separator=self.separator)), np.float64)
 
     def times_us(self, name: str = "time") -> Int64s:
         """Return the column `time` or `end`, shape (num_rows,); raises BadInput."""
         self._check_points(name)
-        return np.array(self.column(name, self.times.read_us))
+        return np.fromiter(self._values(name, self.times.read_us), np.int64)
 
     def _check_points(self, name: str) -> None:
         """Raise BadInput if all points in a column may separate thousands, as is usual beside semicolons."""
         place = self.places[name]
-        rows = [row for row in self.rows if "." in row.cells[place]] if self.separator == ";" else []
-        may_be_grouped = rows and all(POINT_OR_THOUSANDS.fullmatch(row.cells[place]) for row in rows)
-        if may_be_grouped and (name in ("time", "end", "duration") or len(rows) < len(self.rows)):
+        cells = partial(self.rows.column, place)
+        if self.separator != ";" or not all(
+            POINT_OR_THOUSANDS.fullmatch(one) for one in cells() if "." in one
+        ):
+            return
+        first = next((row for row in self.rows if "." in row.cells[place]), None)
+        if first and (name in ("time", "end", "duration") or not all("." in one for one in cells())):
             raise self.error(
-                rows[0],
-                f"the point in {rows[0].cells[place]} may separate thousands; write numbers without such "
+                first,
+                f"the point in {first.cells[place]} may separate thousands; write numbers without such "
                 "points, and with decimal commas",
             )
 
@@ -128,20 +132,23 @@ class Table:
 def read_table(text: str, form: Format, reading: Reading) -> Table:
     """Find the columns, below any titles; raises BadInput for a line with too few or too many cells."""
     source, separator = reading.source, separator_of(text, inline_comments=form.has_inline_comments)
-    rows = split_rows(text, separator, source, inline_comments=form.has_inline_comments)
-    rows = [row for row in rows if not form.is_skipped(row)]
+    found = split_rows(text, separator, source, inline_comments=form.has_inline_comments)
     commented = _last_comment(text, separator)
-    above, header = _find_start(rows, form)
-    titles, rows = rows[:above], rows[above + bool(header) :]
-    rows = [row for row in rows if row.cells != header]  # files that were joined repeat it
+    titles, header, below = _find_start(filterfalse(form.is_skipped, found), form)
+    rows, widths, examples = Rows(), Counter[int](), dict[tuple[int, int, int], CellRow]()
+    for row in below:
+        if row.cells != header:  # files that were joined repeat it
+            rows.append(row)
+            widths[width := _width(row)] += 1
+            examples.setdefault((row.cells.index(row.filled[0]), width, len(row.cells)), row)
     if not header and form.needs_header and (rows or titles) and not _places(commented, form):
         raise BadInput(f"{source}: {_lack_of_header(titles, form)}")
     if not rows:
         raise BadInput(f"{source}: has no line like {form.example!r}; name a file with such lines")
-    usual = Counter(map(_width, rows)).most_common(1)[0][0]
+    usual = widths.most_common(1)[0][0]
     if not header and len(commented) == usual and _places(commented, form):
         header = list(commented)
-    first = min(next(k for k, cell in enumerate(row.cells) if cell) for row in rows) if not header else 0
+    first = min(num_empty for num_empty, *_ in examples) if not header else 0
     places = _places(header, form) or {name: first + k for k, name in enumerate(form.columns)}
     last = titles[-1].filled if titles else commented
     if not header and (other := _OTHER_UNIT.search(" ".join(last))):
@@ -154,7 +161,7 @@ def read_table(text: str, form: Format, reading: Reading) -> Table:
         _check_title(table, title, form, usual)
     needed, most = max(places.values()) + 1, inf if form.is_ragged else len(header) or usual
     fewest = needed if form.is_ragged else max(min(usual, len(header) or usual), needed)
-    for row in rows:
+    for row in examples.values():  # the first row of each shape
         if len(row.cells) < fewest or (len(row.cells) > fewest and _width(row) > most):
             raise table.error(
                 row, f"{_shown(row)} has {_width(row)} cells; expected {fewest}, as in {form.example!r}"
@@ -166,13 +173,13 @@ def read_table(text: str, form: Format, reading: Reading) -> Table:
 
 def _warn_of_surplus(table: Table, form: Format) -> None:
     """Warn of columns that have cells and are not read, other than the row numbers of pandas and R."""
-    rows, read, labels = table.rows, set(table.places.values()), dict(enumerate(table.labels))
+    read, labels = set(table.places.values()), dict(enumerate(table.labels))
     if form.is_ragged:  # one more cell belongs to the format
         read.add(max(read) + 1)
+    filled = {k for row in table.rows for k, cell in enumerate(row.cells) if cell}
     surplus = [
         repr(labels[k]) if labels.get(k) else f"column {k + 1}"
-        for k in range(max(len(row.cells) for row in rows))
-        if k not in read and any(k < len(row.cells) and row.cells[k] for row in rows)
+        for k in sorted(filled - read)
         if _plain(labels.get(k, "")) not in form.unread.split() and (k or labels.get(k) != "")
     ]
     if surplus:
@@ -188,10 +195,10 @@ def has_header(text: str, form: Format) -> bool:
     head = head_of(text)
     separator = separator_of(head, inline_comments=form.has_inline_comments)
     try:
-        rows = split_rows(head, separator, "")
+        header = _find_start(split_rows(head, separator, ""), form)[1]
     except BadInput:  # `read_table` reports it
         return False
-    return bool(_find_start(rows, form)[1] or _places(_last_comment(head, separator), form))
+    return bool(header or _places(_last_comment(head, separator), form))
 
 
 def _last_comment(text: str, separator: str) -> list[str]:
@@ -200,14 +207,16 @@ def _last_comment(text: str, separator: str) -> list[str]:
     return split_line(comments[1].strip(), separator) if comments and comments[1] else []
 
 
-def _find_start(rows: Sequence[CellRow], form: Format) -> tuple[int, list[str]]:
-    """Return the number of rows above the header or the first row of data, and that header."""
-    for k, row in enumerate(rows):
+def _find_start(rows: Iterator[CellRow], form: Format) -> tuple[list[CellRow], list[str], Iterator[CellRow]]:
+    """Return the rows above the header or the first row of data, that header, and the rows of data."""
+    titles = list[CellRow]()
+    for row in rows:
         if _places(row.cells, form):
-            return k, row.cells
+            return titles, row.cells, rows
         if is_time(row.filled[0]) or (is_date(row.filled[0]) and len(row.filled) >= len(form.columns)):
-            return k, []
-    return len(rows), []
+            return titles, [], chain([row], rows)
+        titles.append(row)
+    return titles, [], rows
 
 
 def _places(header: Sequence[str], form: Format) -> dict[str, int]:

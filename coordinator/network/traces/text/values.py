@@ -8,7 +8,7 @@ from coordinator.network.cells import number
 SECOND_US = 1_000_000
 """Times are whole microseconds, so that no rounding moves an event into another round."""
 MAX_S = 1e11
-"""Larger times are milliseconds since 1970."""
+"""Larger times count from 1970 in a smaller unit."""
 _GROUPED = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")
 _SPACE_IN_NUMBER = re.compile(r"(?<=\d)[\xa0\u202f](?=\d{3})")
 _WHOLE = re.compile(r"\d+[.,]0+|\d\.\d+e\+\d\d")
@@ -43,7 +43,9 @@ def read_seconds_us(cell: str, *, separator: str) -> int:
             "seconds like 28820.5 in all lines, or dates like 2018-01-11T16:32:22 in all"
         ) from error
     if abs(seconds) >= MAX_S:
-        raise ValueError("seconds; if these are milliseconds since 1970, divide them by 1000")
+        power = 1 + sum(abs(seconds) >= MAX_S * factor for factor in (1e3, 1e6))
+        unit = ("milliseconds", "microseconds", "nanoseconds")[power - 1]
+        raise ValueError(f"seconds; if these are {unit} since 1970, divide them by {1000**power}")
     return round(seconds * SECOND_US)
 
 

@@ -84,6 +84,8 @@ def test_possible_neighbours_do_not_depend_on_the_rounds(tmp_path):
         (CONTACTS.replace(" ", ";").replace("\n1", "\n1."), {}, "line 2: the point in 1.040 may separate"),
         (CONTACTS.replace(" ", "\t").replace("\n1", "\n1,"), {}, "line 2: .* no comma between thousands"),
         (CONTACTS.replace("1200", "1700000000000"), {}, "line 5: time is .* milliseconds since 1970"),
+        (CONTACTS.replace("1200", f"17{'0' * 14}"), {}, "microseconds since 1970, divide them by 1000000$"),
+        (CONTACTS.replace("1200", f"17{'0' * 17}"), {}, "nanoseconds since 1970, divide them by 1000000000$"),
         ("7 10 1020\n10 300 1060\n7 300 1200\n", {}, "read as time, i, j: name them in a first line"),
         (ONE.replace("300 up\n", "300 on\n"), {}, "line 4: state is 'on'; expected up or down"),
         (ONE.replace("CONN", "LINK"), {}, "line 1: event is 'LINK'; expected CONN"),
@@ -104,7 +106,7 @@ def test_bad_input(tmp_path, text, changes, said):
 @pytest.mark.optional
 def test_office_in_both_formats(tmp_path):
     lines, events = (public_trace(name).read_text() for name in ("workplace.tij", "workplace.one"))
-    contacts = read_contacts(events, Reading("")).contacts
+    contacts = list(read_contacts(events, Reading("")).contacts)
     assert (len(contacts), sum(end - begin for *_, begin, end in contacts)) == (4592, 196_540 * 10**6)
     table = np.loadtxt(lines.splitlines(), dtype=int)
     hours, ends = (table[:, 0] - table[0, 0]) // 3600, np.unique(table[:, 1:], return_inverse=True)[1]
