@@ -106,7 +106,7 @@ def graph_goals() -> list[Goal]:
 
 
 def plan_cpu_s(file: Path, settings: tuple[str, ...]) -> float:
-    """Return the CPU time of `hearsay plan` with its child processes [s]."""
+    """Return the CPU time of `hearsay plan`, without the process that describes the data [s]."""
     command = [sys.executable, "-m", "coordinator", "plan", str(file), *(f"--set={one}" for one in settings)]
     before = os.times()
     subprocess.run(command, stdout=subprocess.DEVNULL, check=True)

@@ -4,6 +4,7 @@ import pytest
 
 import hearsay.planning.plan
 from hearsay.planning.answer import answer_lines
+from protocol.errors import BadInput
 from tests.support.cli import invoke
 
 TITLES = ("spectral gap", "costs per device", "convergence theory", "lora", "samples per class")
@@ -76,3 +77,9 @@ def test_no_limit_is_named_without_the_cost_of_computing(planned):
     answer = " ".join(answer_lines(planned("device.cycles_per_sample=0")))
     assert "no time for computing" in answer
     assert "limits" not in answer
+
+
+def test_too_few_samples_are_refused_before_the_network_is_planned(small, monkeypatch):
+    monkeypatch.setattr("hearsay.planning.plan.lay_out", None)
+    with pytest.raises(BadInput, match="samples cannot give 1000 devices"):
+        hearsay.plan(small, {"devices": 1000})

@@ -8,6 +8,7 @@ import openpyxl
 import pandas as pd
 import pytest
 
+from node.workloads.tables.csv_file import read_csv
 from node.workloads.tables.table import read_table
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
@@ -304,3 +305,20 @@ def test_only_windows_1252_gets_a_note(file, encoding):
     table = read_table(str(file), Data(kind="table", file=str(file)), numeric_labels=False)
     assert [column.name for column in table.values] == ["größe", "b"]
     assert any("read as Windows-1252" in note for note in table.notes) == (encoding == "cp1252")
+
+
+@pytest.mark.parametrize("cell", ["0.5,", "0.5, ", "0.5 ", '"a,b";'])
+def test_wide_line_is_refused_before_it_is_split(monkeypatch, cell):
+    for module in ("cells", "csv_file"):
+        monkeypatch.setattr(f"node.workloads.tables.{module}.MAX_COLUMNS", 20)
+    monkeypatch.setattr("node.workloads.tables.csv_file._rows", None)
+    with pytest.raises(BadInput, match="has 40 columns, and a table may have 20"):
+        read_csv(("A title\n" + cell * 39 + "1\n").encode(), "t", Data(), [])
+
+
+@pytest.mark.parametrize("row", ["{}" + " " * 30 + "1", '"' + "a," * 30 + '",{}'])
+def test_padding_and_quoted_separators_make_no_wide_line(monkeypatch, row):
+    for module in ("cells", "csv_file"):
+        monkeypatch.setattr(f"node.workloads.tables.{module}.MAX_COLUMNS", 20)
+    lines = "".join(row.format(k) + "\n" for k in range(4))
+    assert len(read_csv(lines.encode(), "t", Data(), []).names) == 2
