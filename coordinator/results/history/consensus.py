@@ -78,17 +78,21 @@ class ConsensusMeter:
 def exact_distance(files: Iterable[Path]) -> float | None:
     """Return the distance, from the devices' parameter files; None if there are none or one cannot be read.
 
-    Each file is read twice, so that only one is in memory at a time.
+    Each file is read once. The sums are taken around the first model, which keeps their rounding small.
     """
     files = list(files)
     if not files:
         return None
     try:
+        first = read_parameters(files[0]).astype(np.float64)
+        total = np.zeros_like(first)
         with np.errstate(invalid="ignore", over="ignore"):
-            mean = sum(read_parameters(file).astype(np.float64) for file in files) / len(files)
-            return sqrt(
-                sum(float(((read_parameters(file) - mean) ** 2).sum()) for file in files) / len(files)
-            )
+            squares = float(first.sum() * 0)  # NaN for a diverged model
+            for file in files[1:]:
+                difference = read_parameters(file) - first
+                total += difference
+                squares += float(np.einsum("i,i", difference, difference))
+            return sqrt(squares / len(files) - np.einsum("i,i", total, total) / len(files) ** 2)
     except RunError as error:
         sys.stderr.write(f"hearsay: {error}; the consensus distance is unknown\n")
         return None
