@@ -321,4 +321,4 @@ def test_padding_and_quoted_separators_make_no_wide_line(monkeypatch, row):
     for module in ("cells", "csv_file"):
         monkeypatch.setattr(f"node.workloads.tables.{module}.MAX_COLUMNS", 20)
     lines = "".join(row.format(k) + "\n" for k in range(4))
-    assert len(read_csv(lines.encode(), "t", Data(), []).names) == 2
+    assert len(read_csv(lines.encode(), "t", Data(), []).columns) == 2
