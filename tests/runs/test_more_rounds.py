@@ -1,6 +1,8 @@
 """A finished run gets more rounds, and ends like one that had them from the start."""
 
+import json
 import shutil
+from collections import Counter
 
 import numpy as np
 import pandas as pd
@@ -8,6 +10,7 @@ import pytest
 
 import hearsay
 from coordinator.results.folder.more_rounds import has_enough_rounds, more_rounds
+from coordinator.results.log.events import parse_event
 from protocol.experiment.horizon import depends_on_rounds
 from protocol.host.notes import note
 from protocol.host.storage.run_files import find_checkpoints
@@ -181,3 +184,28 @@ def test_large_moving_graph_gets_the_links_of_its_new_rounds(shell, whole_run, t
     assert_same(out, whole)
     assert len(events(out, "started")[0]["edges"]) < len(events(whole, "started")[0]["edges"])
     pd.testing.assert_frame_equal(hearsay.load(out).links, hearsay.load(whole).links)
+
+
+@pytest.mark.parametrize("rounds", [None, 7], ids=["interrupted", "more rounds"])
+def test_resume_parses_the_reports_that_it_keeps_once(whole_run, finished, monkeypatch, rounds):
+    """The interrupted run has also reported a round after its checkpoint."""
+    if rounds is None:
+        (finished / "summary.json").unlink()
+        log = finished / "events.jsonl"
+        kept = [line for line in log.read_text().splitlines(True) if '"kind":"ended"' not in line]
+        log.write_text("".join(kept) + json.dumps(events(finished, "report")[-1] | {"round": 6}) + "\n")
+    parsed = Counter()
+
+    def counted(line):
+        event = parse_event(line)
+        parsed[event.round if event.kind == "report" else None] += 1
+        return event
+
+    for module in ("log.event_log", "folder.past"):
+        monkeypatch.setattr(f"coordinator.results.{module}.parse_event", counted)
+    run = hearsay.resume(finished, rounds=rounds, progress=False)
+    assert [parsed[round_] for round_ in range(5)] == [4] * 5  # one report of each device
+    monkeypatch.undo()
+    whole = whole_run(f"rounds={rounds}") if rounds else whole_run()
+    assert_same(finished, whole.out)
+    assert run.summary.joules == whole.summary["joules"]

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import takewhile
+from math import inf
 from pathlib import Path
 
 import tomli_w
@@ -68,7 +69,7 @@ def _reopen(path: Path, num_rounds: int) -> None:
     # In this order, a run whose coordinator is killed here never passes for the finished longer one.
     (path / SUMMARY).unlink(missing_ok=True)
     try:
-        drop_events(path, lambda event: not _is_end(event))
+        drop_events(path, lambda event: not _is_end(event), reports_from=inf)
     except OSError:
         if kept and (kept / SUMMARY).exists():
             (kept / SUMMARY).replace(path / SUMMARY)  # this needs no space
@@ -110,7 +111,9 @@ def _last_round(path: Path, ran: Experiment) -> int:
 
 
 def _marks(path: Path) -> list[Event]:
-    return [event for event in read_events(path) if isinstance(event, Resumed) or _is_end(event)]
+    return [
+        event for event in read_events(path, reports_from=inf) if isinstance(event, Resumed) or _is_end(event)
+    ]
 
 
 def _is_end(event: Event) -> bool:
@@ -157,7 +160,7 @@ def _why_not(path: Path, ran: Experiment) -> str:
         if path.name in (Path(later.model.start_from).name, Path(later.task.teacher).name):
             return f"stage {name} starts from its parameters"
     last_round = _last_round(path, ran)
-    events = read_events(path)
+    events = read_events(path, reports_from=last_round - 1)
     if last_round < ran.rounds:  # no run continues from a round after which all its devices have left
         events = [event for event in events if not _is_end(event)]
     if is_of_first_release(path) or (

@@ -1,8 +1,9 @@
 """Finds the round from which an interrupted run can continue: the newest one that all devices have saved."""
 # See docs/decisions/0043-a-run-continues-from-its-folder.md
 
+from array import array
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
@@ -151,6 +152,9 @@ class _Logged:
     """Numbers of rounds after which some device wrote a checkpoint; it may be removed by now."""
     measured: set[int] = field(default_factory=set)
     """Numbers of rounds that all living devices have reported."""
+    costs: "array[float]" = field(default_factory=lambda: array("d"))
+    """Round, device, energy, host time and simulated clock of each report; round 0 for thinned ones."""
+    schedules: list[Scheduled] = field(default_factory=list)
 
     @property
     def living(self) -> list[int]:
@@ -183,8 +187,14 @@ class _Logged:
                 if event.stages_wall_s.checkpoint:
                     self.checkpointed.add(event.round + 1)
                 self.reported[event.device] = event.round + 1
+                self.costs.extend(
+                    (event.round, event.device, joules_of(event), event.wall_s, event.cost.air_s)
+                )
+            case Scheduled():
+                self.schedules.append(event)
             case Thinned():  # its sums cannot be divided
                 self.reported[event.device] = event.totals.last_round + 1
+                self.costs.extend((0, event.device, joules_of(event.totals), event.totals.wall_s, 0))
                 self.measured = {rounds for rounds in self.measured if rounds > event.totals.last_round}
             case Consensus():
                 self.measured.add(event.round + 1)
@@ -268,19 +278,27 @@ def _choose(cuts: Sequence[_Cut], logged: _Logged, experiment: Experiment) -> _C
     )
 
 
-def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experiment) -> ResumePoint:
+def find_resume_point(
+    folder: Path,
+    events: Iterable[Event],
+    experiment: Experiment,
+    on_event: Callable[[Event], None] = lambda _: None,
+) -> ResumePoint:
     """Return the newest round that all devices have saved, and that the log has whole.
 
     A device that died may lack it, and then continues with the parameters of another one. A server may only
     if its checkpoint is damaged and no older round can be used. It then takes the global model from a client,
     which is the only case in which a run with a server resets its corrections.
+
+    on_event: is called with each event, so that the caller need not read them again.
     """
     if experiment.has_script:
-        return _point_of_scripts(events)
+        return _point_of_scripts(events, on_event)
     saved, devices = find_checkpoints(folder), range(experiment.devices)
     logged = _Logged([0] * len(devices), [0] * len(devices))
     for event in events:
         logged.add(event)
+        on_event(event)
     died = set(logged.died)
     intact = {device: intact_checkpoints(folder, device, own) for device, own in saved.items()}
     damaged = {device for device, own in intact.items() if own != saved[device]}
@@ -309,17 +327,13 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
         )
 
     spent_j, wall_s, air_s = defaultdict[int, float](float), defaultdict[int, float](float), 0.0
-    scheduled = None
-    for event in events:
-        if isinstance(event, Report) and event.round < rounds:
-            spent_j[event.device] += joules_of(event)
-            wall_s[event.device] += event.wall_s
-            air_s = max(air_s, event.cost.air_s)
-        elif isinstance(event, Thinned):
-            spent_j[event.device] += joules_of(event.totals)
-            wall_s[event.device] += event.totals.wall_s
-        elif isinstance(event, Scheduled) and event.round < rounds:
-            scheduled = event
+    for first in range(0, len(logged.costs), 5):
+        round_, sender, joules, took_s, clock_s = logged.costs[first : first + 5]
+        if round_ < rounds:
+            spent_j[int(sender)] += joules
+            wall_s[int(sender)] += took_s
+            air_s = max(air_s, clock_s)
+    scheduled = next((event for event in reversed(logged.schedules) if event.round < rounds), None)
     starts, lost = {}, logged.attendance.missing
     for device in devices:
         newest = max((own for own in saved.get(device, []) if own <= rounds), default=0)
@@ -339,12 +353,13 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
     return ResumePoint(rounds, starts, returned, spent_j, scheduled, max(wall_s.values()))
 
 
-def _point_of_scripts(events: Iterable[Event]) -> ResumePoint:
+def _point_of_scripts(events: Iterable[Event], on_event: Callable[[Event], None]) -> ResumePoint:
     attendance = Attendance()
     wall_s = defaultdict[int, float](float)
     logged = (0, 0.0)
     for event in events:
         attendance.add(event)
+        on_event(event)
         if isinstance(event, Report):
             logged = max(logged, (event.round + 1, event.cost.air_s))
             wall_s[event.device] += event.wall_s
