@@ -2,6 +2,7 @@
 
 MAX_DEVICES = 16_384
 """Largest number of devices in a run."""
+MAX_CLIENTS = 10_000_000
 MIN_SECURE_DEVICES = 3
 """Fewest devices in a secure sum. Of two, each could subtract its own values."""
 MAX_ROUNDS = 10_000_000

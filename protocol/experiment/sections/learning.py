@@ -9,6 +9,7 @@ from pydantic import Discriminator, Field, Tag
 
 from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import Options, OrCustom, is_custom
+from protocol.experiment.base.limits import MAX_CLIENTS
 from protocol.experiment.base.section import NUMBER_OR_WORD, OrAuto, Section
 from protocol.experiment.base.site_files import is_per_device
 
@@ -182,7 +183,7 @@ class Data(Section):
     max_test_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of samples in the common test set, drawn at random. 0 means no limit."""
     clients: Annotated[
-        Annotated[int, Field(ge=0, le=10_000_000), Tag("number")] | Annotated[Literal["all"], Tag("word")],
+        Annotated[int, Field(ge=0, le=MAX_CLIENTS), Tag("number")] | Annotated[Literal["all"], Tag("word")],
         NUMBER_OR_WORD,
     ] = 0
     """Number of clients among which the training samples are partitioned, for cross-device FedAvg. In each

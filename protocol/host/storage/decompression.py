@@ -7,6 +7,7 @@ from typing import IO
 from protocol.errors import BadInput
 
 GIB = 2**30
+DEFAULT_GIB = 1
 MAX_RATIO = 100
 """Real data seldom compress more, so large files pass; deflate reaches 1,000 on constant bytes."""
 VARIABLE = "HEARSAY_MAX_UNPACKED_GIB"
@@ -14,7 +15,7 @@ VARIABLE = "HEARSAY_MAX_UNPACKED_GIB"
 
 def check_size(num_bytes: int, packed_bytes: int, source: object) -> None:
     """Raise BadInput if data that are stored in `packed_bytes` must not expand to `num_bytes`."""
-    if not (gib := os.environ.get(VARIABLE) or "1").isdecimal():
+    if not (gib := os.environ.get(VARIABLE) or str(DEFAULT_GIB)).isdecimal():
         raise BadInput(f"{VARIABLE} = {gib}: must be a whole number")
     if num_bytes > max(int(gib) * GIB, MAX_RATIO * packed_bytes):
         raise BadInput(
