@@ -14,6 +14,7 @@ from coordinator.results.folder.run_folder import COMPARE, RunFolder
 from coordinator.results.folder.start_event import start_event, with_notes
 from coordinator.results.folder.superseded import SUPERSEDED
 from coordinator.results.log.events import (
+    CoordinatorLost,
     DataChanged,
     Died,
     Ended,
@@ -22,6 +23,8 @@ from coordinator.results.log.events import (
     Joined,
     Left,
     Returned,
+    Started,
+    Thinned,
     Warned,
     closing_events,
     sum_by_way,
@@ -120,7 +123,7 @@ class Recorder:
         self._folder.begin(data)
         self._num_printed = len(self._folder.history.device_warnings) if point.is_open else 0
         if point.continues:  # the log has it from the first start
-            self._view.show(started)
+            self._show_earlier_rounds(started)
             point = replace(point, rounds=self._roster.first_round)
             resumed = point.resumed(pids=started.pids, absent=started.absent, processors=started.processors)
             has_new_edges = started.links_change and started.edges != self._folder.history.started.edges
@@ -156,8 +159,14 @@ class Recorder:
 
     def take_over(self) -> None:
         """Continue the log of a coordinator that died."""
-        self._view.show(self._folder.history.started)
+        self._show_earlier_rounds(self._folder.history.started)
+        self.note(CoordinatorLost(rounds=self._folder.history.num_measured))
         self._begin_rounds()
+
+    def _show_earlier_rounds(self, started: Started) -> None:
+        self._view.show(started)
+        for device, totals in enumerate(self._folder.history.devices):
+            self._view.show(Thinned(device=device, totals=totals))
 
     def catch_up(self) -> None:
         """Advance the run's time to that of the log, which includes rounds without a coordinator."""
@@ -259,23 +268,25 @@ class Recorder:
         for warning in warnings:
             sys.stderr.write(f"hearsay: warning: {warning}\n")
 
-    def ended(self, *, has_failed: bool) -> None:
-        """Record the end of the run."""
+    def ended(self, failure: str) -> None:
+        """Record the end of the run; `failure` is its error, and empty unless it has failed."""
         experiment = self._roster.experiment
         without_model = tuple(m.device for m in self._roster.members if m.lacks_model)
         self._folder.history.influence.close()  # a late device reports rounds that were already measured
-        warnings = late_warnings(self._folder.history, experiment, of_scores=self._view.shows_scores)
+        of_scores = self._view.shows_scores and not failure
+        warnings = late_warnings(self._folder.history, experiment, of_scores=of_scores)
         warnings += missing_models(without_model) + accident_warnings(self._folder.history, experiment)
         with suppress(BadInput):  # the summary names a damaged record, once the end is in the log
             warnings += spent_budgets(privacy_spent(self._folder.path, experiment), experiment)
-        for warning in () if has_failed and self._roster.is_repeatable else warnings:
+        for warning in () if failure and self._roster.is_repeatable else warnings:
             sys.stderr.write(f"hearsay: warning: {warning}\n")
         self.note(
             Ended(
-                how="failed" if has_failed else "stopped" if self._roster.stopped else "finished",
+                how="failed" if failure else "stopped" if self._roster.stopped else "finished",
                 rounds=tuple(m.rounds for m in self._roster.members),
                 wall_s=self._wall_s,
                 without_model=without_model,
+                failure=failure,
                 large_payload_bytes=sum_by_way(m.large_payload_bytes for m in self._roster.members),
             )
         )

@@ -555,14 +555,18 @@ class Server:
     def _end(self, logs: str) -> None:
         is_lost = all(m.lost for m in self._roster.members) and not self._roster.stopped
         self._log_traffic()
-        self._recorder.ended(has_failed=bool(self._roster.failure) or is_lost)
+        if not (self._roster.failure or is_lost):
+            self._recorder.ended(failure="")
+            return
         losses = [m.lost for m in self._roster.members if m.lost]
-        if self._roster.failure or is_lost:
-            reasons = ", ".join(sorted({loss.reason for loss in losses}))
-            failure = self._roster.failure or f"no device is left ({reasons})"
-            has_bad_input = is_lost and any(loss.reason in self._roster.bad_inputs for loss in losses)
-            kind = BadInput if has_bad_input else self._roster.fails_with
-            raise kind(failure if kind is BadInput else f"{failure}; see {logs}{sigkill_hint(losses)}")
+        reasons = ", ".join(sorted({loss.reason for loss in losses}))
+        failure = self._roster.failure or f"no device is left ({reasons})"
+        has_bad_input = is_lost and any(loss.reason in self._roster.bad_inputs for loss in losses)
+        kind = BadInput if has_bad_input else self._roster.fails_with
+        if kind is not BadInput:
+            failure += f"; see {logs}{sigkill_hint(losses)}"
+        self._recorder.ended(failure)
+        raise kind(failure)
 
     def _who_is_missing(self, logs: str) -> str:
         experiment = self._roster.experiment

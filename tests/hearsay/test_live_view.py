@@ -4,9 +4,12 @@ from io import StringIO
 
 from rich.console import Console
 
+from coordinator.results.log.events import Thinned
+from coordinator.results.log.totals import DeviceTotals
 from hearsay.terminal import live_view
 from protocol.experiment.experiment import Experiment
 from protocol.host.status import keeping_status
+from tests.support.builders import make_link, make_report
 from tests.support.logs import STARTED
 
 
@@ -36,3 +39,13 @@ def test_packet_loss_of_a_server_that_is_ahead_of_its_clients():
     for client in clients:
         client.round, client.packets_sent = 1, 50
     assert "packets lost 10.0%" in view._line(1)
+
+
+def test_packet_loss_includes_the_rounds_before_a_resume():
+    view = live_view.LiveView(Console(file=StringIO()), Experiment(devices=3, rounds=8), "run")
+    view.show(STARTED)
+    earlier = DeviceTotals()
+    earlier.add(make_report(0, 0, links={1: make_link(packets_sent=10, packets_lost=10)}))
+    view.show(Thinned(device=0, totals=earlier))
+    view.show(make_report(0, 1, links={1: make_link(packets_sent=10)}))
+    assert "packets lost 50.0%" in view._line(2)

@@ -116,7 +116,7 @@ def test_sites_give_the_results_that_a_coordinator_recorded(whole_run, tmp_path)
 
     assert result.exit_code == 0, result.output
     run = hearsay.load(json.loads(result.stdout)["run_dir"])
-    of_hosts = {"run_dir", "wall_s", "startup_wall_s", "pids", "large_payload_bytes"}
+    of_hosts = {"run_dir", "wall_s", "startup_wall_s", "pids", "large_payload_bytes", "stragglers"}
     assert run.summary.model_dump(exclude=of_hosts) == recorded.summary.model_dump(exclude=of_hosts)
     assert run.history.started.edges == started.edges
     assert run.links.equals(recorded.links)

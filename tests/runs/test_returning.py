@@ -80,7 +80,8 @@ def test_all_devices_start_again(hearsay, small):
     run = hearsay(small, *settings, options=("--compare", "faultless"))
     code, _, stderr = run.finish()
     assert code == 0, stderr
-    assert "all devices start again from round " in stderr
+    [note] = [line for line in stderr.splitlines() if "all devices start again from round " in line]
+    assert (note.startswith("hearsay: note: device "), "logs" in note) == (True, False)
     [resumed] = run.events("resumed")
     assert 0 < resumed["round"] <= 10
     found, expected = run.parameters(), parameters(run.out / "compare/faultless")

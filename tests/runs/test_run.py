@@ -458,7 +458,9 @@ def test_all_devices_killed(hearsay, small):
     code, _, stderr = run.finish()
     assert code == 1
     assert "no device is left (killed by SIGKILL)" in stderr
-    assert run.events("ended")[0]["how"] == "failed"
+    [ended] = run.events("ended")
+    assert ended["how"] == "failed"
+    assert ended["failure"].startswith("no device is left (killed by SIGKILL); see ")
 
 
 def test_hung_device_costs_one_deadline(simulated):

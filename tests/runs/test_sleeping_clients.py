@@ -44,7 +44,16 @@ CHOICES = (
     ),
     (["rounds=12"], ["rounds=12"], ["rounds=37"]),
 )
-OF_THE_HOST = ("wall_s", "run_id", "run_dir", "pids", "devices_per_process", "transport", "large_payload")
+OF_THE_HOST = (
+    "wall_s",
+    "stragglers",
+    "run_id",
+    "run_dir",
+    "pids",
+    "devices_per_process",
+    "transport",
+    "large_payload",
+)
 """Parts of the names of fields that depend on the host or on the placement."""
 
 

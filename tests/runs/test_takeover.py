@@ -63,7 +63,7 @@ def test_coordinator_is_killed_twice(hold, hearsay, small, whole_run):
     assert [e["distance"] for e in run.events("consensus")] == [
         e["distance"] for e in whole.events("consensus")
     ]
-    assert not run.events("resumed")
+    assert (len(run.events("coordinator_lost")), run.events("resumed")) == (2, [])
     expected = whole.parameters()
     assert all((x == expected[name]).all() for name, x in parameters(run.out).items())
     assert not alive(pids)

@@ -32,7 +32,7 @@ EXPERIMENTS = {
 }
 """Settings beside COMMON. Device 0 is the slowest, and takes part to the end."""
 OF_THE_HOST = {
-    *("run_id", "run_dir", "pids", "bytes_sent", "large_payload_bytes", "warnings"),
+    *("run_id", "run_dir", "pids", "bytes_sent", "large_payload_bytes", "warnings", "stragglers"),
     *(
         "wall_s",
         "startup_wall_s",

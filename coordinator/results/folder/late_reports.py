@@ -4,7 +4,7 @@ from pathlib import Path
 
 from coordinator.results.folder.round_log import RoundLog
 from coordinator.results.folder.run_folder import RunFolder, has_living_devices
-from coordinator.results.log.events import Ended, Finished, Left, closing_events, sum_by_way
+from coordinator.results.log.events import CoordinatorLost, Ended, Finished, Left, closing_events, sum_by_way
 from protocol.errors import FrameError
 from protocol.host.storage.unsent import UNSENT, take_unsent
 from protocol.wire.messages.from_device import Done, Report, from_device
@@ -21,6 +21,8 @@ def add_late_reports(path: Path) -> None:
         run, rounds = folder.history, RoundLog(folder.history, folder.record)
         finished = {event.device for event in run.left} | run.finished.keys()
         ends = {}
+        if not run.has_ended:
+            folder.record(CoordinatorLost(rounds=run.num_measured))
         for device, line, sample in take_unsent(folder.path):
             try:
                 message = from_device(line)

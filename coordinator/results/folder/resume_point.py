@@ -92,7 +92,7 @@ class ResumePoint:
             case Left():  # a device that had left says so again
                 return False
             case _:
-                return self.rounds > 0 and event.kind == "started"
+                return self.rounds > 0 and event.kind in ("started", "coordinator_lost")
 
 
 def is_of_round_from(event: Event, round_: int) -> bool:

@@ -2,13 +2,13 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Literal
 
 from coordinator.results.history.attendance import Attendance
 from coordinator.results.history.means import mean_over_devices
 from coordinator.results.history.script_score import score_among
 from coordinator.results.log.events import (
     Consensus,
+    CoordinatorLost,
     DataChanged,
     Died,
     Event,
@@ -19,6 +19,7 @@ from coordinator.results.log.events import (
     Resumed,
     Returned,
     Started,
+    Thinned,
 )
 from protocol.wire.messages.from_device import Report, Score
 from protocol.wire.messages.validation import STALLED
@@ -50,7 +51,8 @@ class Incident:
 
     round: int
     device: int | None
-    kind: Literal["died", "returned", "joined", "data_changed", "left", "diverged", "resumed"]
+    kind: str
+    """The kind of its event, or "diverged" or "fault" for a report."""
     text: str
 
 
@@ -98,6 +100,13 @@ class RunState:
                 self.distance = event.distance
             case MeanEvaluated():
                 self.mean_model = event.metrics
+            case Thinned():
+                for link in event.totals.links.values():
+                    self.devices[event.device].packets_sent += link.packets_sent
+                    self.devices[event.device].packets_lost += link.packets_lost
+            case CoordinatorLost():
+                text = f"the coordinator was lost after round {event.rounds}, and the devices continued"
+                return Incident(event.rounds, None, event.kind, text)
             case Resumed():
                 for number in event.returned:
                     self.devices[number].returns += 1

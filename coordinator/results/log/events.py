@@ -155,6 +155,14 @@ class Resumed(Message):
     """If more rounds have changed the links of a changing graph: they replace those of `Started`."""
 
 
+class CoordinatorLost(Message):
+    """The coordinator ended while the devices continued. Their reports of that time follow this event."""
+
+    kind: Literal["coordinator_lost"] = "coordinator_lost"
+    rounds: NonNegativeInt
+    """Rounds that all devices had reported to it."""
+
+
 class Consensus(Message):
     """Consensus distance after a round, estimated from sampled coordinates."""
 
@@ -321,6 +329,8 @@ class Ended(Message):
     """Bytes of large payloads by their way, of the processes that reached their end; None if none told."""
     without_model: tuple[int, ...] = ()
     """Devices that could not write their final parameters to their site folders."""
+    failure: str = ""
+    """The error with which the run has failed; empty in merged site logs, and before format 11."""
 
 
 def sum_by_way(of_devices: Iterable[Mapping[Way, int] | None]) -> dict[Way, int] | None:
@@ -333,6 +343,7 @@ Event: TypeAlias = Annotated[
     Started
     | Scheduled
     | Resumed
+    | CoordinatorLost
     | Report
     | Scored
     | Consensus

@@ -1,4 +1,4 @@
-"""Warnings about the energy and the power that the senders of an analog radio have used."""
+"""Warnings about an analog radio: its aggregation error, and the energy and power of its senders."""
 
 from collections.abc import Iterator
 from math import fsum
@@ -6,7 +6,7 @@ from math import fsum
 from coordinator.results.history.energy_totals import by_device
 from coordinator.results.history.history import History
 from protocol.experiment.experiment import Experiment
-from protocol.radio.analog_values import POWER_SHARE
+from protocol.radio.analog_values import ACTIVE_NMSE, NMSE, POWER_SHARE
 
 MAX_SIDE_SHARE = 0.5
 """Side information beyond this share of the energy of a run causes a warning."""
@@ -14,6 +14,22 @@ MAX_POWER_SHARE = 1.01
 MIN_ROUNDS = 5
 NUM_STANDARD_ERRORS = 4
 """A mean power must exceed its limit by this much, since a short run may have met only deep fades."""
+MAX_NMSE = 1.0
+"""Above this aggregation error, a received sum is worse than a sum of zeros."""
+NOISY = "the aggregation error of the analog radio"
+LESS_NOISE = "raise the SNR, for example with radio.tx_power_dbm"
+
+
+def noise_nmse(run: History) -> float:
+    """Return the aggregation error, without what silent senders add to it; 0 without an analog radio."""
+    errors = map(run.mean_error, (NMSE, ACTIVE_NMSE))
+    return min((error for error in errors if error is not None), default=0.0)
+
+
+def noise_warnings(run: History) -> Iterator[str]:
+    """Warn if the errors of the received sums exceed the sums."""
+    if (nmse := noise_nmse(run)) > MAX_NMSE:
+        yield f"{NOISY} exceeds the signal (NMSE {nmse:.3g}); {LESS_NOISE}"
 
 
 def analog_cost_warnings(run: History, experiment: Experiment) -> Iterator[str]:

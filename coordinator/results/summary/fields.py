@@ -8,7 +8,7 @@ from coordinator.results.history.real_traffic import RealTraffic
 from coordinator.results.summary.choices import Choices
 from coordinator.results.summary.policy import PolicySummary
 from coordinator.results.summary.reach import Reach
-from coordinator.results.summary.waiting import Waiting
+from coordinator.results.summary.waiting import Stragglers, Waiting
 from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.from_device import EpochCount, Score, Way
 from protocol.wire.messages.validation import Candidate, SiteVerdict
@@ -166,6 +166,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """95th percentile of the same."""
     waiting: Waiting | None = None
     """At sites, or with `training.local_wall_s`: each device's steps and waiting, and what it waited for."""
+    stragglers: Stragglers | None = None
+    """The devices for which others wait, and why; None in summaries of releases up to 0.10."""
     shows_simulated_costs: bool = True
     """Whether the printed summary has simulated time and energy; at sites, some setting must ask for them."""
     bytes_sent: int

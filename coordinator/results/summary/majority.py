@@ -4,7 +4,9 @@ from collections.abc import Iterator
 
 from coordinator.results.history.history import History
 from coordinator.results.history.means import mean_over_devices, pooled_counts, with_pooled
+from coordinator.results.summary.analog_costs import LESS_NOISE, NOISY, noise_nmse
 from coordinator.results.summary.fields import SummaryFields
+from coordinator.results.summary.reach import reach_warnings
 from protocol.experiment.experiment import Experiment
 from protocol.wire.class_counts import (
     BALANCED_ACCURACY,
@@ -14,6 +16,8 @@ from protocol.wire.class_counts import (
 )
 
 NO_BETTER = "is no better than always predicting the most frequent class"
+HARMFUL_NMSE = 0.01
+"""From this aggregation error on, it is a likelier cause of a poor score than the settings of training."""
 
 
 def majority_baseline(run: History) -> float | None:
@@ -25,9 +29,9 @@ def majority_baseline(run: History) -> float | None:
 
 
 def majority_warnings(run: History, experiment: Experiment) -> Iterator[str]:
-    """Warn if the devices or their averaged model do not beat the baseline, unless training diverged."""
+    """Warn if the devices or their averaged model do not beat the baseline, unless training broke down."""
     baseline, values = majority_baseline(run), run.last_values("accuracy")
-    if not baseline or not values or run.honest(run.diverged):
+    if not baseline or not values or run.honest(run.diverged) or run.ended.how == "failed":
         return
     devices = (
         "the isolated devices"
@@ -52,7 +56,7 @@ def majority_warnings(run: History, experiment: Experiment) -> Iterator[str]:
     if poor:
         yield (
             f"the accuracy of {' and of '.join(poor)} {NO_BETTER} ({baseline:.4f}); "
-            f"{_remedy(baseline, experiment)}"
+            f"{_remedy(baseline, run, experiment)}"
         )
 
 
@@ -75,9 +79,13 @@ def _is_useful(metrics: dict[str, float]) -> bool:
     return metrics.get(BALANCED_ACCURACY, 0) >= USEFUL_BALANCED_ACCURACY
 
 
-def _remedy(baseline: float, experiment: Experiment) -> str:
+def _remedy(baseline: float, run: History, experiment: Experiment) -> str:
     if baseline == 1:
         return "the test set has only this class, so add samples of the others"
+    if (nmse := noise_nmse(run)) >= HARMFUL_NMSE:
+        return f"{NOISY} (NMSE {nmse:.3g}) may be the cause; {LESS_NOISE}"
+    if reach_warnings(run, experiment):
+        return "the devices did not learn together, so follow the warning about that first"
     if experiment.task.class_weights != "none":
         return "class weights trade accuracy for the recall of rare classes, so judge by balanced accuracy"
     if experiment.task.balances_decisions:

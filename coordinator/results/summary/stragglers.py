@@ -1,21 +1,23 @@
-"""Finds what the sites of a run have waited for: slow steps, other work of a site, or the links.
+"""Finds the stragglers of a run, and what its sites have waited for: slow steps, other work, or the links.
 
-Only runs at sites are judged. Simulated devices share the cores of a host, so their waiting means nothing.
+Only sites get remedies, since simulated devices share the cores of a host.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from math import isfinite
-from statistics import fmean, median
+from statistics import fmean, median, median_low
 
 from pydantic import ValidationError
 
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals
-from coordinator.results.summary.waiting import DeviceTime, Waiting
+from coordinator.results.summary.waiting import DeviceTime, Stragglers, Waiting
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
+from protocol.radio.hardware import fleet
+from protocol.radio.simulated_costs import shows_simulated_costs
 from protocol.wire.messages.from_device import Stages
 from protocol.wording import duration, name_devices
 
@@ -56,9 +58,7 @@ def waiting_of(run: History, experiment: Experiment) -> Waiting | None:
     training = experiment.training
     if experiment.is_evaluation or not run.num_reports or not (started.at_sites or training.is_timed):
         return None
-    pids = [pid for pid in run.pids if pid]
-    take_turns = not started.at_sites and len(set(pids)) < len(pids)
-    times = {d: _time_of(d, one, take_turns) for d, one in enumerate(run.devices) if one.num_rounds}
+    times = _times(run)
     note = (
         f"training.local_wall_s = {training.local_wall_s:g}: the number of local steps depends on the speed "
         "of each device, so this run does not repeat bit for bit"
@@ -82,6 +82,56 @@ def waiting_of(run: History, experiment: Experiment) -> Waiting | None:
         "findings": tuple(findings),
     }
     return waiting.model_copy(update=found)
+
+
+def stragglers_of(run: History, experiment: Experiment, waiting: Waiting | None) -> Stragglers:
+    """Return the devices that are slow by their modelled hardware, by an injected fault, or on their host.
+
+    Devices are compared by the local steps that the settings give them. A device is therefore not slower
+    because it was sampled more often, slept less, or stood in for larger clients.
+    """
+    times = _times(run)
+    samples = enumerate(run.started.num_samples)
+    steps = {d: experiment.training.steps_per_round(n) for d, n in samples if run.devices[d].local_steps}
+    simulated = _slow_in_simulation(run, experiment, steps)
+    findings = []
+    if simulated:
+        findings.append(
+            f"the local steps of {name_devices(simulated)} take up to {max(simulated.values()):.1f} times as "
+            "long in simulated time as those of the median device"
+        )
+    delays = {k for k, fault in enumerate(experiment.fault) if fault.kind in ("slow", "pause")}
+    delayed = [d for d in times if run.devices[d].faults & delays]
+    if delayed:
+        findings.append(f"an injected fault has delayed {name_devices(delayed)} in wall-clock time")
+    on_host: tuple[int, ...] = ()
+    work_wall_s = {d: steps[d] * times[d].train_wall_s / times[d].local_steps for d in steps}
+    if waiting and run.started.at_sites:
+        on_host = waiting.slow_devices
+        findings += waiting.findings
+    elif gap := _find_gap(work_wall_s, times):
+        on_host = tuple(gap.slow)
+        findings.append(str(gap))
+    devices = tuple(sorted({*simulated, *delayed, *on_host}))
+    return Stragglers(devices=devices, simulated=tuple(simulated), findings=tuple(findings))
+
+
+def _slow_in_simulation(run: History, experiment: Experiment, steps: Mapping[int, int]) -> dict[int, float]:
+    """Return the devices whose steps take long in simulated time, with the ratio to the median device."""
+    has_clock = run.started.clock != "wall" and shows_simulated_costs(
+        experiment, at_sites=run.started.at_sites
+    )
+    if not has_clock or experiment.training.is_adaptive:  # slow devices then choose fewer steps
+        return {}
+    air_s = {d: steps[d] * own.local_step_air_s for d, own in enumerate(fleet(experiment)) if d in steps}
+    usual_s = median_low(air_s.values() or [0.0])
+    return {d: own_s / usual_s for d, own_s in air_s.items() if own_s >= SLOW_RATIO * usual_s > 0}
+
+
+def _times(run: History) -> dict[int, DeviceTime]:
+    pids = [pid for pid in run.pids if pid]
+    take_turns = not run.started.at_sites and len(set(pids)) < len(pids)
+    return {d: _time_of(d, one, take_turns) for d, one in enumerate(run.devices) if one.num_rounds}
 
 
 def _stages(totals: DeviceTotals) -> dict[str, float]:

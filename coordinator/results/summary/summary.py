@@ -21,7 +21,7 @@ from coordinator.results.summary.majority import majority_baseline
 from coordinator.results.summary.notebook import as_html
 from coordinator.results.summary.policy import policy_summary
 from coordinator.results.summary.reach import reach_of
-from coordinator.results.summary.stragglers import waiting_of
+from coordinator.results.summary.stragglers import stragglers_of, waiting_of
 from coordinator.results.summary.table import summary_parts
 from coordinator.results.summary.table_parts import number_text
 from coordinator.results.summary.unused_updates import num_used_updates
@@ -101,6 +101,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
     of_mean = _mean_model_metrics(run, rounds)
     verdicts = {device: one.verdict for device, one in sorted(run.validated.items()) if one.verdict}
     accidents = accident_warnings(run, experiment)
+    waiting = waiting_of(run, experiment)
     return Summary(
         run_id=run.started.run_id,
         run_dir=str(run_dir),
@@ -162,7 +163,8 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         startup_wall_s=run.started.startup_wall_s,
         round_wall_s_p50=float(np.percentile(round_wall_s, 50)) if round_wall_s else None,
         round_wall_s_p95=float(np.percentile(round_wall_s, 95)) if round_wall_s else None,
-        waiting=waiting_of(run, experiment),
+        waiting=waiting,
+        stragglers=stragglers_of(run, experiment, waiting),
         shows_simulated_costs=shows_simulated_costs(experiment, at_sites=run.started.at_sites),
         bytes_sent=sum(device.bytes_sent for device in run.devices),
         tx_bytes=total_bytes(device.tx_bytes for device in run.devices),

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from coordinator.results.history.energy_totals import by_device
 from coordinator.results.history.history import History
-from coordinator.results.summary.analog_costs import analog_cost_warnings
+from coordinator.results.summary.analog_costs import analog_cost_warnings, noise_warnings
 from coordinator.results.summary.evaluation_cost import slow_evaluation_warnings
 from coordinator.results.summary.frame_sizes import frame_size_warnings
 from coordinator.results.summary.loop_lengths import loop_warnings
@@ -41,6 +41,7 @@ MIN_MEETINGS = 3
 def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
     """Return one sentence for each reason; empty for a valid run."""
     reasons = (
+        _failure(run),
         missed_deadlines(run, experiment),
         _silent_links(run, experiment)
         or _no_exchange(run, experiment)
@@ -67,6 +68,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_spent_server(run, experiment),
         *_reserved_lowest_rate(run, experiment),
         *unspent_budgets_of_run(run, experiment),
+        *(noise_warnings(run) if of_scores else ()),
         *analog_cost_warnings(run, experiment),
         *frame_size_warnings(run, experiment),
         *loop_warnings(run, experiment),
@@ -209,6 +211,14 @@ def spent_budgets(spent: Sequence[PrivacySpent], experiment: Experiment) -> tupl
         f"{limit} ended the training of {len(rounds)} of {len(spent)} devices, the first in round "
         f"{min(rounds)} of {experiment.rounds}{why}",
     )
+
+
+def _failure(run: History) -> str:
+    """Return the error of a failed run. Logs that lack it have the reason for the last loss of a device."""
+    if run.ended.how != "failed":
+        return ""
+    lost = [f"device {death.device}: {death.reason}; " for death in run.deaths[-1:]]
+    return "the run failed: " + (run.ended.failure or f"{''.join(lost)}see the logs of the devices")
 
 
 def _silent_links(run: History, experiment: Experiment) -> str:

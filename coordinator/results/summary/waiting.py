@@ -43,6 +43,17 @@ class Waiting(Strict):
     """What follows from a limit on the time of local steps."""
 
 
+class Stragglers(Strict):
+    """The devices for which others wait."""
+
+    devices: tuple[int, ...] = ()
+    """All stragglers, in simulated or in wall-clock time."""
+    simulated: tuple[int, ...] = ()
+    """Those of them that are slow in simulated time."""
+    findings: tuple[str, ...] = ()
+    """One line for each cause."""
+
+
 def waiting_parts(waiting: Waiting) -> list[Table | Text]:
     """Return the table of the devices, or of the slowest ones, and the lines below it."""
     devices = list(waiting.devices)

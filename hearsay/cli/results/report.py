@@ -66,3 +66,5 @@ def report(
         if as_json:
             typer.echo(summary.model_dump_json())
         print_summary(summary, open_console(stderr=as_json))
+        if reasons := summary.all_invalid_reasons():
+            typer.echo(f"hearsay: the results are not valid: {reasons}", err=True)

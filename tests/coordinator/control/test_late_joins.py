@@ -150,7 +150,7 @@ def test_new_coordinator_admits_a_late_device(tmp_path):
         it.recorder.take_over()
         assert it.roster.overdue(1e6) == [0, 2]
         assert sent(it.join(1, rows("1")))[0] == (b"1", Start)
-        assert [event.kind for event in it.events()] == ["started", "joined"]
+        assert [event.kind for event in it.events()] == ["started", "coordinator_lost", "joined"]
 
 
 def test_late_device_waits_for_a_neighbour(tmp_path):

@@ -19,7 +19,7 @@ from tests.support.studies import assert_same_sweep, run_ids, write_study
 
 pytestmark = pytest.mark.processes
 
-OF_THE_HOST = {"run_id", "run_dir", "pids", "waiting", "bytes_sent", "real_traffic", "warnings"}
+OF_THE_HOST = {"run_id", "run_dir", "pids", "waiting", "stragglers", "bytes_sent", "real_traffic", "warnings"}
 """With the wall-clock times, all that may differ. Real bytes include the greetings of each start, and
 warnings may concern the host or the rounds of the first start."""
 ENDINGS = [
