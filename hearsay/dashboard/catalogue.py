@@ -18,7 +18,7 @@ from hearsay.dashboard.run_files import (
     read_status,
     read_stored_summary,
 )
-from hearsay.dashboard.settings import OMITTED, setting_text, without_credentials
+from hearsay.dashboard.settings import OMITTED, setting_text, without_credentials, without_folders
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat
@@ -44,8 +44,10 @@ class _Entry:
 class Catalogue:
     """The runs in a folder, by their paths in it. Symbolic links to folders are not followed."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, *, is_live: bool = False) -> None:
         self.root = Path(os.path.realpath(root))
+        self._is_live = is_live
+        """Whether the server belongs to a run, whose folder may not exist yet."""
         self.folders: dict[str, Path] = {}
         """Id -> folder at the last search: the newest run first, and each before its repetitions."""
         self.sweeps: dict[str, Path] = {}
@@ -90,7 +92,13 @@ class Catalogue:
             for id_, entry in zip(self.folders, self._entries.values(), strict=True)
         ]
         sweeps = [{"id": id_, "label": name if id_ == "." else id_} for id_ in self.sweeps]
-        return {"folder": name, "runs": runs, "differing": differing, "sweeps": sweeps}
+        return {
+            "folder": name,
+            "runs": runs,
+            "differing": differing,
+            "sweeps": sweeps,
+            "is_live": self._is_live,
+        }
 
     def _entry(self, folder: Path) -> _Entry:
         changed, known = changed_ns(folder, EXPERIMENT, SUMMARY, EVENTS), self._entries.get(folder)
@@ -105,11 +113,14 @@ class Catalogue:
         except (BadInput, OSError):  # its page tells why
             return _Entry(changed, "failed", {}, {})
         score, mean = summary.get("score"), summary.get("score_mean")
+        name = str(score.get("name")) if isinstance(score, dict) else "accuracy" * bool(summary)
+        if summary.get("mean_model_score") is not None:  # as in `hearsay table`
+            name, mean = f"{name}, averaged model", summary["mean_model_score"]
         facts = {
             "name": experiment.name,
             "devices": experiment.devices,
             "rounds_planned": experiment.planned_rounds,
-            "score_name": str(score.get("name")) if isinstance(score, dict) else "accuracy" * bool(summary),
+            "score_name": name,
             "score": mean if isinstance(mean, int | float) else None,
         }
         own = _settings(experiment)
@@ -140,7 +151,7 @@ def _order(folder: Path) -> tuple[int, Path]:
 def _settings(experiment: Experiment) -> dict[str, str]:
     """Return all settings as text, except those that change no result."""
     return {
-        key: setting_text(without_credentials(key, value))
+        key: setting_text(without_credentials(key, without_folders(key, value)))
         for key, value in flat(experiment).items()
         if key not in OMITTED
     }

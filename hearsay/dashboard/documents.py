@@ -14,20 +14,20 @@ from coordinator.results.history.history import LOSS, MEAN_MODEL
 from coordinator.results.history.run_state import DeviceState
 from coordinator.results.history.thinning import DeviceCurve
 from coordinator.results.log.events import Started
+from coordinator.results.summary.analog_costs import NOISY
+from coordinator.results.summary.majority import NO_BETTER
 from coordinator.results.summary.summary import Summary, summarise
+from coordinator.results.summary.waiting import Stragglers
 from hearsay.dashboard.bad_links import find_bad_links, has_collisions
 from hearsay.dashboard.follower import Follower
 from hearsay.dashboard.run_files import read_sample, read_stored_summary
 from hearsay.dashboard.run_record import RunRecord
 from hearsay.dashboard.settings import setting_rows
-from hearsay.dashboard.slowest import Slowest, find_slowest
 from hearsay.dashboard.stage_times import STAGES, Figures
-from hearsay.dashboard.timeline import Span, ratio
+from hearsay.dashboard.timeline import AIR_STAGES, Span, ratio
 from protocol.arrays import Floats
 from protocol.errors import BadInput
-from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Radio
-from protocol.radio.simulated_costs import shows_simulated_costs
 from protocol.stored.formats.settings import Object
 from protocol.wire.messages.from_device import Score
 
@@ -67,7 +67,7 @@ def run_document(id_: str, follower: Follower) -> Object:
         "curves": {},
         "stages": STAGES,
         "devices": [],
-        "slowest": Slowest(None, "No device has completed a round yet."),
+        "stragglers": Stragglers(),
         "links": {name: [] for name in _LINK_COLUMNS},
         "incidents": [],
         "bounds_m": [0, 0, 0, 0],
@@ -80,19 +80,18 @@ def run_document(id_: str, follower: Follower) -> Object:
     if record is None or experiment is None or not follower.is_readable:
         return document
     started = record.history.started
-    figures = record.timeline.times.figures()
     has_radio = started.radio != "ideal" and bool(started.edges)
     layout = record.positions.layout
     document |= {
         "run_id": started.run_id,
         "rounds": record.rounds,
         "score": record.score,
+        "has_parts": record.history.has_parts,
         "notes": started.data_notes,
         "sample": read_sample(follower.folder),
-        "curves": run_curves(record),
+        "curves": run_curves(record, read_stored_summary(follower.folder)),
         "stages": [stage for stage in STAGES if has_radio or stage != "channel"],
-        "devices": _devices(record, figures),
-        "slowest": _slowest(record, figures, follower.experiment),
+        "devices": _devices(record, record.timeline.times.figures()),
         "links": _links(record, experiment.radio),
         "incidents": list(record.incidents),
         "bounds_m": record.positions.bounds_m,
@@ -108,7 +107,9 @@ def run_document(id_: str, follower: Follower) -> Object:
         return document | {"warnings": [*started.warnings, *faults, f"no summary: {error}"]}
     leading = summary.reach.warnings if summary.reach else ()
     return document | {
-        **_straggler_at_sites(summary),
+        "stragglers": summary.stragglers or Stragglers(),
+        "score_warning": next((line for line in summary.warnings if NO_BETTER in line), ""),
+        "noise_warning": next((line for line in summary.warnings if line.startswith(NOISY)), ""),
         "valid": summary.valid,
         "invalid_reason": summary.invalid_reason,
         "warnings": [*dict.fromkeys((*leading, *summary.warnings, *summary.epsilon_caveats)), *faults],
@@ -143,8 +144,8 @@ def _num_shown(record: RunRecord) -> int:
     return history.num_rounds if history.has_ended else history.num_measured
 
 
-def run_curves(record: RunRecord) -> Object:
-    """Return the curves of a run by name, each with its values on all axes."""
+def run_curves(record: RunRecord, stored: Object) -> Object:
+    """Return the curves of a run by name, each with its values on all axes; `stored` is its summary.json."""
     history = record.history
     honest, num_rounds = history.honest(range(history.num_devices)), _num_shown(record)
     curves = {"consensus": history.consensus.over([0])} | {
@@ -152,6 +153,11 @@ def run_curves(record: RunRecord) -> Object:
         for name, one in history.curves.items()
         if honest
     }
+    # Rounds lack the devices that have left, and score parts of the test set; the final results do neither.
+    finals = {"consensus": "consensus_distance", f"metrics/{record.score.name}": "score_mean"}
+    for name, field in finals.items() if stored.get("wall_s") == history.ended.wall_s else ():
+        if name in curves and isinstance(stored.get(field), float):
+            curves[name].mean[-1:] = stored[field]
     for name, series in history.error_curves.items():
         curves.setdefault(f"metrics/{name}", series.over(honest or [0], num_rounds))
     for name, series in history.mean_model_curves.items():
@@ -202,35 +208,6 @@ def _devices(record: RunRecord, figures: Figures) -> list[Object]:
             zip(record.devices, record.history.statuses(len(totals)), totals, by_device(totals), strict=True)
         )
     ]
-
-
-def _slowest(record: RunRecord, figures: Figures, experiment: Experiment | None) -> Slowest:
-    computed_s, rounds, steps = np.array(
-        [(one.compute_air_s, one.num_rounds, one.local_steps or 0) for one in record.history.devices]
-    ).T
-    trained = rounds
-    if experiment and (
-        experiment.graph.sleep_share
-        or experiment.aggregation.participation < 1
-        or experiment.has_decisions
-        or experiment.training.is_timed
-    ):
-        # A device that chance, a policy or a time limit has spared fewer steps is not slower.
-        trained = steps / [max(experiment.training.steps_per_round(n), 1) for n in record.num_samples]
-    if experiment and not shows_simulated_costs(experiment, at_sites=record.history.started.at_sites):
-        computed_s[:] = np.nan
-    return find_slowest(figures, ratio(computed_s, trained), int(rounds.max()))
-
-
-def _straggler_at_sites(summary: Summary) -> Object:
-    """Return the summary's own answer if it has one, since that also knows links and remedies."""
-    waiting = summary.waiting
-    if waiting is None or not waiting.findings:
-        return {}
-    slow = (one for one in waiting.devices if one.device in waiting.slow_devices)
-    slowest = min(slow, key=lambda one: one.wait_share or 0.0, default=None)
-    text = " ".join(f"{line[0].upper()}{line[1:]}." for line in waiting.findings)
-    return {"slowest": Slowest(slowest.device if slowest else None, text)}
 
 
 def _links(record: RunRecord, radio: Radio) -> Object:
@@ -296,6 +273,7 @@ def _frames(record: RunRecord, max_numbers: int) -> list[Object]:
                 "loss": listed(span.loss, 4),
                 "score": listed(span.score, 4),
                 "wall_s": dict(zip(STAGES, _rounded(span.stages_wall_s.T, 3).tolist(), strict=True)),
+                "air_s": dict(zip(AIR_STAGES, _rounded(span.stages_air_s.T, 3).tolist(), strict=True)),
                 "links": {
                     "a": span.pairs[:, 0].tolist(),
                     "b": span.pairs[:, 1].tolist(),
@@ -316,9 +294,9 @@ def _before_the_first_round(record: RunRecord) -> Span:
     """Return a span with the planned links, and no value."""
     pairs = np.array(_fixed_links(record.history.started), dtype=np.int64)
     of_devices, of_links = np.full(len(record.devices), np.nan), np.full(len(pairs), np.nan)
-    stages = np.full((len(of_devices), len(STAGES)), np.nan)
+    wall_s, air_s = (np.full((len(of_devices), len(stages)), np.nan) for stages in (STAGES, AIR_STAGES))
     present = [True] * len(of_devices)
-    return Span(0, present, of_devices, of_devices, stages, pairs.reshape(-1, 2), of_links, of_links)
+    return Span(0, present, of_devices, of_devices, wall_s, air_s, pairs.reshape(-1, 2), of_links, of_links)
 
 
 def _fixed_links(started: Started) -> list[tuple[int, int]]:

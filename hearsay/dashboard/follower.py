@@ -128,7 +128,7 @@ class Follower:
     def _start(self, started: Started) -> None:
         assert self.experiment is not None
         tracks = read_tracks(self.experiment, self.folder, self._root)
-        self.record = RunRecord(started, Positions(self.experiment, started, tracks))
+        self.record = RunRecord(started, Positions(self.experiment, started, tracks), self.experiment.fault)
 
     def _apply(self, line: bytes) -> None:
         assert self._tail is not None

@@ -19,6 +19,8 @@ from protocol.host.storage.files import atomic_file
 
 MIN_FRAME_NUMBERS = 4000
 """The share of each run in a file with very many."""
+_FOLDERS = re.compile(r"""(?:(?<=[\s"'(=\[])|(?<=\\n))/(?:[^/\s"\\]+/)+""")
+"""The folders of an absolute path in JSON. Errors and warnings contain some, and the file is passed on."""
 _STYLE = '<link rel="stylesheet" href="static/page.css">'
 _SCRIPT = '<script type="module" src="static/main.js"></script>'
 
@@ -52,7 +54,8 @@ def embedded(folder: Path) -> bytes:
         with closing(SweepFollower(place, catalogue.root)) as sweep:
             sweep.advance(inf)
             sweeps[id_] = sweep.document(id_)
-    return encode({"index": catalogue.index(), "runs": runs, "frames": frames, "sweeps": sweeps})
+    documents = encode({"index": catalogue.index(), "runs": runs, "frames": frames, "sweeps": sweeps})
+    return _FOLDERS.sub("…/", documents.decode()).encode()
 
 
 def _page(documents: str) -> str:

@@ -61,7 +61,7 @@ def without_credentials(key: str, value: object) -> object:
 def _row(key: str, value: object, default: object) -> Object:
     return {
         "name": as_text(key),
-        "value": _cell(_without_folders(key, value)),
+        "value": _cell(without_folders(key, value)),
         "default": _cell(default),
         "is_changed": value != default,
     }
@@ -72,9 +72,10 @@ def _cell(value: object) -> str:
     return text if len(text) <= MAX_CHARACTERS else f"{text[:MAX_CHARACTERS]}…"
 
 
-def _without_folders(key: str, value: object) -> object:
+def without_folders(key: str, value: object) -> object:
+    """Return the value of a setting with only the last part of each path."""
     if isinstance(value, tuple):
-        return [_without_folders(key, one) for one in value]
+        return tuple(without_folders(key, one) for one in value)
     if isinstance(value, str) and (key in FILE_KEYS or value.startswith("/")):
         return PurePath(value).name or value
     return value

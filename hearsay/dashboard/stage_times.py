@@ -8,9 +8,8 @@ from protocol.arrays import Floats, Int64s
 from protocol.wire.messages.from_device import Stages
 
 STAGES = ("train", "send", "wait", "channel", "mix", "checkpoint")
-TIMES = (*STAGES, "round", "work")
-"""`work` is a round without its waiting."""
-QUANTILES = {"p10": 0.1, "p50": 0.5, "p95": 0.95, "p99": 0.99}
+TIMES = (*STAGES, "round")
+QUANTILES = {"p50": 0.5, "p95": 0.95, "p99": 0.99}
 SHORTEST_WALL_S = 1e-6
 """Shorter times count as 0."""
 BINS_PER_OCTAVE = 16
@@ -42,9 +41,7 @@ class StageTimes:
 
     def add(self, devices: Int64s, stages_wall_s: Floats) -> None:
         """Add rounds; shapes (k,) and (k, len(STAGES))."""
-        round_wall_s = stages_wall_s.sum(axis=1)
-        work_wall_s = round_wall_s - stages_wall_s[:, STAGES.index("wait")]
-        times = np.nan_to_num(np.column_stack([stages_wall_s, round_wall_s, work_wall_s]), posinf=0, neginf=0)
+        times = np.nan_to_num(np.column_stack([stages_wall_s, stages_wall_s.sum(axis=1)]), posinf=0, neginf=0)
         octaves = np.log2(np.maximum(times / SHORTEST_WALL_S, 1))
         bins = np.minimum(np.ceil(octaves * BINS_PER_OCTAVE), NUM_BINS - 1).astype(np.int64)
         self._used = slice(0, max(self._used.stop, bins.max(initial=0) + 1))

@@ -16,7 +16,7 @@ from hearsay.dashboard.documents import listed, run_curves
 from hearsay.dashboard.follower import VERSIONS, Follower
 from hearsay.dashboard.run_files import as_text, changed_ns, check_file, read_stored_summary
 from hearsay.sweeps.analysis.bands import Trace, mean_curve
-from hearsay.sweeps.analysis.quantities import TO_TARGET, interval_note, quantities
+from hearsay.sweeps.analysis.quantities import MEAN_MODEL_SCORE, TO_TARGET, interval_note, quantities
 from hearsay.sweeps.points.folder import RECORD, read_record
 from hearsay.sweeps.points.grid import Settings, apart_from_seed, describe, label
 from hearsay.sweeps.points.intervals import Estimate, estimate, interval_text
@@ -106,6 +106,8 @@ class SweepFollower:
         varied = [key for key in keys if len({repr(cell.settings.get(key)) for cell in record.cells}) > 1]
         conditions = [self._condition(id_, record, cell, its, varied) for cell, its in _by_cell(record)]
         columns = {one.name: one.column for one in quantities(record)}
+        if MEAN_MODEL_SCORE in columns:
+            columns["score_mean"] += ", mean over devices"
         names = list(columns.items())
         names.insert(list(columns).index("air_s") + 1, ("megabytes", "bytes sent (MB)"))
         if record.target is not None:
@@ -190,8 +192,9 @@ class SweepFollower:
         history = follower.record.history
         # A mean over the devices that are still finite would hide the divergence.
         end = min((history.diverged[device] for device in history.honest(history.diverged)), default=np.inf)
-        sent = read_stored_summary(follower.folder).get("bytes_sent")
-        return _Run(dict(_traces(run_curves(follower.record), end)), sent if isinstance(sent, int) else None)
+        stored = read_stored_summary(follower.folder)
+        curves, sent = run_curves(follower.record, stored), stored.get("bytes_sent")
+        return _Run(dict(_traces(curves, end)), sent if isinstance(sent, int) else None)
 
 
 def _by_cell(record: SweepRecord) -> list[tuple[Cell, list[PointRecord]]]:

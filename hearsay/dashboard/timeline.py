@@ -24,10 +24,12 @@ MAX_COSTS = 4096
 """Most rounds for which the costs so far are kept; those between them are interpolated."""
 MAX_WAITING = 2**16
 """Most numbers that wait for their batch."""
+AIR_STAGES = ("train", "send", "wait")
+"""The parts of a round in simulated time. Waiting is the rest of the round, and includes receiving."""
 
-_OF_REPORT = 8 + len(STAGES)
+_OF_REPORT = 8 + len(STAGES) + len(AIR_STAGES)
 """Numbers of a waiting report: round, device, loss, score, air_s, wall_s, bytes, joules, and the stages."""
-_OF_DEVICE = 5 + len(STAGES)
+_OF_DEVICE = 5 + len(STAGES) + len(AIR_STAGES)
 """Columns of a device: its reports, sum and number of losses, the same of scores, and the stages."""
 _OF_PAIR = 4
 """Columns of a link: reports of it, frames missing, packets sent, packets lost."""
@@ -66,6 +68,8 @@ class Span:
     """The last one so far."""
     stages_wall_s: Floats
     """Shape (devices, len(STAGES))."""
+    stages_air_s: Floats
+    """Shape (devices, len(AIR_STAGES))."""
     pairs: Int64s
     """Ends of the links in use, shape (links, 2)."""
     packet_loss: Floats
@@ -83,6 +87,8 @@ class Timeline:
         self._score = score
         self._has_radio = has_radio
         self._times = StageTimes(num_devices)
+        self._air_s = [0.0] * num_devices
+        """The simulated clock of each device."""
         self._spans = Blocks(np.add, num_devices * _OF_DEVICE, max_blocks=MAX_SPANS, max_values=MAX_VALUES)
         self._spent = Blocks(np.add, 2, max_blocks=MAX_COSTS)
         """Bytes and joules."""
@@ -116,6 +122,10 @@ class Timeline:
         loss, score = nan if report.loss is None else report.loss, report.metrics.get(self._score, nan)
         self._reports += (round_, device, loss, score, cost.air_s, wall_s, report.bytes_sent, joules)
         self._reports += grouped(report.stages_wall_s, has_radio=self._has_radio)
+        tx_air_s = sum(link.tx_air_s for link in report.links.values())
+        wait_air_s = cost.air_s - self._air_s[device] - cost.compute_air_s - tx_air_s
+        self._reports += (cost.compute_air_s, tx_air_s, max(wait_air_s, 0.0))
+        self._air_s[device] = cost.air_s
         if report.choice:
             self._add_choices(device, round_, ChoiceTotals.of(report.choice))
         if len(self._reports) + len(self._links) > MAX_WAITING:
@@ -123,6 +133,7 @@ class Timeline:
 
     def add_thinned(self, device: int, totals: DeviceTotals, wall_s: float) -> None:
         """Add the costs and choices of rounds that the log has only as sums; wall_s: as in `add`."""
+        self._air_s[device] = totals.air_s
         costs = [[totals.air_s, wall_s, totals.bytes_sent, joules_of(totals)]]
         self._add_costs(np.array([totals.last_round]), np.array(costs))
         if totals.choices:
@@ -193,7 +204,8 @@ class Timeline:
             has_reported=(devices[:, 0] > 0).tolist(),
             loss=ratio(devices[:, 1], devices[:, 2]),
             score=ratio(values[evaluated, scores], values[evaluated, scores + 1]),
-            stages_wall_s=ratio(devices[:, 5:], devices[:, :1]),
+            stages_wall_s=ratio(devices[:, 5 : -len(AIR_STAGES)], devices[:, :1]),
+            stages_air_s=ratio(devices[:, -len(AIR_STAGES) :], devices[:, :1]),
             pairs=pairs[used],
             packet_loss=np.minimum(ratio(lost, sent), 1),  # one end may not have reported yet
             missing=missing / reports,
@@ -216,7 +228,7 @@ class Timeline:
         self._spans.add(rounds, devices * _OF_DEVICE, np.column_stack(columns))
         link_rounds, pairs = links[:, :2].astype(np.int64).T
         self._spans.add(link_rounds, first_link + pairs * _OF_PAIR, links[:, 2:])
-        self._times.add(devices, stages)
+        self._times.add(devices, stages[:, : len(STAGES)])
         self._add_costs(rounds, reports[:, 4:8])
 
     def _add_costs(self, rounds: Int64s, costs: Floats) -> None:

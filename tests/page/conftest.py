@@ -23,8 +23,8 @@ def serve(commands):
     """Yield a function that starts `hearsay serve`, and returns its address and its process."""
     servers = []
 
-    def start(folder):
-        servers.append(commands.python(PATIENT_SERVER, "serve", folder, "--port", "0"))
+    def start(folder, port=0):
+        servers.append(commands.python(PATIENT_SERVER, "serve", folder, "--port", str(port)))
         found = re.search(r"http://\S+", servers[-1].stdout.readline())
         assert found, servers[-1].communicate()
         return found[0], servers[-1]

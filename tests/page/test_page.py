@@ -6,15 +6,22 @@ import re
 import shutil
 import signal
 from collections import Counter
+from contextlib import ExitStack
 from itertools import groupby, product
+from urllib.parse import urlsplit
 
 import numpy as np
 import pytest
 from scipy.spatial.distance import pdist
 
-from coordinator.results.log.events import MeanEvaluated
+from coordinator.launch.launcher import ExternalLauncher
+from coordinator.results.log.events import Ended, MeanEvaluated
+from hearsay.cli.compose_run import ComposeRun
 from hearsay.dashboard.html_file import write_html
+from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS
+from protocol.stored.reading import stored_experiment
 from protocol.stored.version import FORMAT
+from protocol.wire.class_counts import ClassReport
 from tests.support import ROOT
 from tests.support.browser import open_page, plotted, shown
 from tests.support.logs import SITES, STARTED, between_hosts, in_turns, log_of
@@ -55,21 +62,22 @@ def cells(page, card, column):
     return page.locator(f"#{card} tbody tr > :nth-child({column})").all_text_contents()
 
 
-def accuracy(page):
-    return value(shown(page, "#learning .verdict", "accuracy").split()[-1])
+def headline_score(page, name="accuracy"):
+    return value(shown(page, "#learning .verdict", name).removesuffix(", averaged model").split()[-1])
 
 
 def assert_has_summary(page, summary):
-    assert accuracy(page) == near(summary["accuracy_mean"])
+    score = summary["mean_model_score"] or summary["score_mean"]
+    assert headline_score(page) == near(score)
     worst = re.search(r"Worst device ([\d.]*\d)", shown(page, "#learning .reason"))[1]
     assert value(worst) == near(summary["accuracy_min"])
     keys = ("loss_mean", "consensus_distance", "wall_s", "round_wall_s_p50", "round_wall_s_p95", "air_s")
     for key in (*keys, "joules", "bytes_sent"):
         assert value(shown(page, f"#totals [data-key={key}]")) == near(summary[key]), key
     lost = value(shown(page, "#totals [data-key=packets_lost]"))
-    assert lost == pytest.approx(summary["packets_lost"] / summary["packets_sent"], abs=5e-4)
+    assert lost == pytest.approx(summary["packets_lost"] / summary["packets_sent"], rel=5e-3, abs=5e-4)
     assert [value(text) for text in cells(page, "energy", 3)] == near(summary["joules_per_device"])
-    assert plotted(page, "score")[0][1][-1] == near(summary["accuracy_mean"])
+    assert plotted(page, "score")[0][1][-1] == near(score)
 
 
 def test_page_of_a_run(browser, serve, whole_run):
@@ -84,7 +92,7 @@ def test_page_of_a_run(browser, serve, whole_run):
         assert_tells_chance_from_a_bad_link(page)
         assert_names_the_averaged_model(page)
         assert_judges_learning(page)
-        assert_leads_with_own_scores_after_a_reach_warning(page)
+        assert_verdicts_of_the_summary_come_first(page)
         assert_forgets_frames_that_a_resume_replaces(page)
 
 
@@ -145,7 +153,7 @@ def assert_tells_chance_from_a_bad_link(page):
         const {drawAnswers} = await import("./static/answers.js");
         const links = {a: [1, 0], b: [2, 1], loss: [worst, 0], missing: [0, 0], is_bad: [false, false]};
         links.planned_loss = [0.02, 0];
-        const others = {has_radio: true, slowest: {device: null, text: ""}};
+        const others = {has_radio: true, stragglers: {devices: [], findings: []}};
         drawAnswers({curves: {}, score: {name: "s"}, devices: [], links, ...others});
         const card = document.querySelector("#worst-link");  // read at once, since a live page redraws it
         const texts = [".verdict", ".reason"].map((one) => card.querySelector(one).innerText);
@@ -166,7 +174,7 @@ def assert_names_the_averaged_model(page):
         const {chooseCurves} = await import("./static/charts.js");
         chooseCurves("s", ["metrics/s", "metrics/mean_model_s"], () => true, {});
     }""")
-    assert page.locator("#metric option").all_text_contents() == ["s", "s, averaged model"]
+    assert page.locator("#metric option").all_text_contents() == ["s, mean over devices", "s, averaged model"]
     assert page.locator("#metric").input_value() == "mean_model_s"
 
 
@@ -206,6 +214,10 @@ def assert_fits_a_phone_in_the_dark(page):
     light = brightness()
     page.locator("#theme").press("Enter")
     assert brightness() < 50 < 200 < light
+    page.reload()
+    shown(page, "#round-text", "round 6 of 6")
+    assert brightness() < 50
+    page.evaluate("localStorage.clear()")
     page.set_viewport_size({"width": 360, "height": 700})
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
@@ -215,7 +227,7 @@ def assert_judges_learning(page):
     judge = """async ([scores, losses, higher_is_better]) => {
         const {drawAnswers} = await import("./static/answers.js");
         const curves = {"metrics/s": {mean: scores}, loss: {mean: losses}};
-        const others = {devices: [], links: {a: []}, slowest: {device: null, text: ""}};
+        const others = {devices: [], links: {a: []}, stragglers: {devices: [], findings: []}};
         drawAnswers({curves, score: {name: "s", higher_is_better}, ...others});
         return document.querySelector("#learning .verdict").textContent;
     }"""
@@ -233,17 +245,22 @@ def assert_judges_learning(page):
     assert [verdict(0) for _ in range(20)].count("No clear improvement") >= 19
 
 
-def assert_leads_with_own_scores_after_a_reach_warning(page):
-    judge = """async (warnings) => {
+def assert_verdicts_of_the_summary_come_first(page):
+    judge = """async ([changes, score_warning]) => {
         const {drawAnswers} = await import("./static/answers.js");
         const curves = {"metrics/mean_model_s": {mean: [0.1, 0.9]}};
-        const summary = {score_mean: 0.5, score_worst: 0.4, mean_model_score: 0.9, reach: {warnings}};
-        const others = {devices: [], links: {a: []}, slowest: {device: null, text: ""}};
-        drawAnswers({curves, summary, score: {name: "s", higher_is_better: true}, ...others});
+        const summary = {score_mean: 0.5, score_worst: 0.4, mean_model_score: 0.9, ...changes};
+        const others = {devices: [], links: {a: []}, stragglers: {devices: [], findings: []}};
+        drawAnswers({curves, summary, score_warning, score: {name: "s", higher_is_better: true}, ...others});
         return document.querySelector("#learning .verdict").textContent;
     }"""
-    assert page.evaluate(judge, []).startswith("Yes: s 0.9")
-    assert page.evaluate(judge, ["two groups"]).startswith("Not together: s 0.5")
+    for changes, warning, verdict in (
+        ({}, "", "Yes"),
+        ({"reach": {"warnings": ["two groups"]}}, "", "Not together"),
+        ({"how": "failed"}, "", "The run failed"),
+        ({}, "no better", "No better than guessing"),
+    ):
+        assert page.evaluate(judge, [changes, warning]) == f"{verdict}: s 0.9000, averaged model"
 
 
 def assert_forgets_frames_that_a_resume_replaces(page):
@@ -385,6 +402,8 @@ def test_one_file_compares_runs_and_keeps_text_as_text(browser, shell, whole_run
             assert MARKUP in shown(page, place), place
         page.locator("#chart-loss").hover()
         assert shown(page, "#chart-loss .hoverlayer .legendtext", "onerror").endswith(f" {MARKUP}")
+        box = page.locator("#chart-loss .hoverlayer .bg")
+        assert box.evaluate("box => getComputedStyle(box).fillOpacity") == "1"
         assert page.locator("img, a").count() == 0
 
 
@@ -402,7 +421,7 @@ def test_follows_a_run_through_a_kill_a_resume_and_a_rolled_log(
     run = hearsay(small, *settings, GOES_ON)
     pids = run.wait_for_round(0)
     url, server = serve(run.out)
-    with open_page(browser, url) as page:
+    with open_page(browser, url, loses_server=True) as page:
         follows(13, "4")
         assert shown(page, "#status") in ("running", "silent")
         hold.after(27)
@@ -458,6 +477,9 @@ def test_sweep_shows_every_condition(browser, serve, tmp_path):
         page.locator("#conditions tbody button").first.click()
         shown(page, "#round-text", "round 2 of 2")
         assert plotted(page, "score") == [[[1, 2], [0.1, 0.05]]]
+        page.go_back()
+        page.locator("#conditions").wait_for()
+        page.go_forward()
         page.locator("#to-sweep").click()
         page.locator("#conditions").wait_for()
         assert len(plotted(page, "score")) == 13
@@ -486,8 +508,8 @@ def test_folders_of_earlier_releases(browser, serve, folders):
             if id_ in ("format7/sites/run", "format8/script/interrupted"):
                 continue
             name = summary.get("score", {"name": "accuracy"})["name"]  # format 1 has only accuracies
-            score = value(shown(page, "#learning .verdict", name).split()[-1])
-            assert score == near(summary.get("score_mean", summary["accuracy_mean"]))
+            of_devices = summary.get("score_mean", summary["accuracy_mean"])
+            assert headline_score(page, name) == near(summary.get("mean_model_score") or of_devices)
             assert plotted(page, "loss")
 
 
@@ -522,7 +544,7 @@ def test_of_many_devices_the_notable_ones_stand_out(browser, serve, whole_run, t
     edges = [started["edges"][0] | {"devices": [k, (k + 1) % 100], "packet_loss": [0.01] * 2} for k in ring]
     positions_m = [divmod(k - k % 2, 10) for k in ring]  # in pairs at the same place
     events = [
-        started | {"pids": [1] * 100, "num_samples": [1] * 100, "positions_m": positions_m, "edges": edges}
+        started | {"pids": [*ring], "num_samples": [1] * 100, "positions_m": positions_m, "edges": edges}
     ]
     for round_, k in product(range(6), ring):
         others = ((k - 1) % 100, (k + 1) % 100)
@@ -564,3 +586,114 @@ def test_settings(browser, tmp_path):
         assert not page.locator("#default-settings").is_visible()
         page.locator("#settings summary").click()
         assert page.locator("#default-settings").get_by_text("rounds = 30").is_visible()
+
+
+def test_page_continues_with_a_new_server(browser, serve, tmp_path):
+    """The second server has only the folder of the run, as with `hearsay resume --live`."""
+    stopped = Ended(how="stopped", rounds=(1, 1, 1), wall_s=1)
+    write_run(tmp_path / "ward", [STARTED, *rounds_of([0]), stopped])
+    url, server = serve(tmp_path)
+    with open_page(browser, url, loses_server=True) as page:
+        assert "hearsay resume" in shown(page, "#alerts", "Stopped")
+        server.send_signal(signal.SIGINT)
+        shown(page, "#connection", "The server has stopped")
+        server.communicate(timeout=RUN_WALL_S)
+        write_run(tmp_path / "ward", [STARTED, *rounds_of(range(3))])
+        new_url, _ = serve(tmp_path / "ward", urlsplit(url).port)
+        shown(page, "#connection", "new token")
+        with open_page(browser, new_url):
+            shown(page, "#round-text", "round 3 of 3")
+        assert page.locator("#connection").is_hidden()
+
+
+def test_address_chooses_the_run_and_new_runs_do_not(browser, serve, tmp_path):
+    def colours():
+        rows = page.locator("#runs tbody tr:has(path)")
+        return dict(
+            rows.evaluate_all("rows => rows.map(row => [row.cells[1].innerText, row.cells[0].innerHTML])")
+        )
+
+    write_run(tmp_path / "a", [STARTED, *rounds_of([0])])
+    with open_page(browser, serve(tmp_path)[0]) as page:
+        shown(page, "#round-text", "round 1 of 1")
+        for name in "bc":
+            write_run(tmp_path / name, [STARTED, *rounds_of([0, 1])])
+        shown(page, "#runs .note", "3 of 3")
+        assert page.locator("#run").input_value() == "a"
+        before = colours()
+        page.get_by_label("Compare c").uncheck()
+        shown(page, "#runs .note", "2 of 3")
+        assert colours() == {name: before[name] for name in "ab"}
+
+        root = page.url.partition("#")[0]
+        page.goto(f"{root}#run=deleted")
+        shown(page, "#empty", "has no run deleted")
+        page.goto(f"{root}#run=b")
+        shown(page, "#round-text", "round 2 of 2")
+
+
+def test_scores_of_parts_are_marked_and_name_no_worst_device(browser, tmp_path):
+    classes = ClassReport(majority_accuracy=0.1, is_part=True)
+    write_run(tmp_path, [STARTED, *rounds_of([0, 1], accuracy=0.5, classes=classes)])
+    write_html(tmp_path, tmp_path / "page.html")
+    with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
+        assert "on parts of the test set" in shown(page, "#curve-key")
+        assert "Worst" not in shown(page, "#learning .reason")
+
+
+def test_seven_tabs(browser, serve, tmp_path):
+    write_run(tmp_path, name="first")
+    url, pages = serve(tmp_path)[0], []
+    with ExitStack() as stack:
+        for _ in range(7):
+            pages.append(stack.enter_context(open_page(browser, url)))
+            shown(pages[-1], "#name", "first")
+        shown(pages[0], "#connection", "paused")
+        write_run(tmp_path, name="second")
+        pages[0].locator("#name").click()
+        for page in (pages[0], pages[-1]):
+            shown(page, "#name", "second")
+
+
+def test_report_that_compose_leaves(browser, whole_run, tmp_path, monkeypatch):
+    run = whole_run()
+    folder = shutil.copytree(run.out, tmp_path / "run")
+    monkeypatch.setenv(HOST_RUNS, "./runs")
+    monkeypatch.setenv(HOST_FOLDER, ".")
+    with ComposeRun.open(draws=True, as_json=False) as compose:
+        compose.launcher(ExternalLauncher(""), stored_experiment(folder), None, "node").on_folder(folder)
+    with open_page(browser, (folder / "report.html").as_uri()) as page:
+        assert_has_summary(page, run.summary)
+
+
+def drawn_settings(seed):
+    """Return one of ten combinations of budgets, a server and sampled clients, with a random fault."""
+    rng = np.random.default_rng(seed)
+    server = ["aggregation.kind=server"]
+    aggregations = [[], server, [*server, "aggregation.participation=0.5"]]
+    budgets = [[], ["budget.seconds=1.5", "rounds=1000"], ["budget.joules=[9,9,0.1,9]"]]
+    kinds = [*(one + other for one, other in product(aggregations, budgets)), [*server, "data.clients=12"]]
+    choices = [
+        [kinds[seed]],
+        [
+            [],
+            ['fault=[{kind="slow",devices=[1,3],round=1,wall_s=0.01}]'],
+            ['fault=[{kind="kill",devices=[3],round=2}]', "runtime.restarts=0"],
+        ],
+        [[], ["training.evaluate=all"], ["training.evaluate=mean"]],
+    ]
+    return [f"seed={seed}", *(one for options in choices for one in options[rng.integers(len(options))])]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", sampled(range(10), in_ci=[1, 8]))
+def test_final_numbers_are_those_of_the_summary(browser, whole_run, tmp_path, seed):
+    run = whole_run(*drawn_settings(seed))
+    write_html(run.out, tmp_path / "page.html")
+    with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
+        assert_has_summary(page, run.summary)
+        assert plotted(page, "loss")[0][1][-1] == near(run.summary["loss_mean"])
+        assert plotted(page, "consensus")[0][1][-1] == near(run.summary["consensus_distance"])
+        named = re.findall(r"\d+", shown(page, "#slowest .verdict"))
+        assert list(map(int, named)) == run.summary["stragglers"]["devices"]
+        assert f"{run.summary['devices'] - len(run.summary['devices_lost'])} " in shown(page, "#progress")

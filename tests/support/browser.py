@@ -33,8 +33,11 @@ def open_chromium():
 
 
 @contextmanager
-def open_page(context, url):
-    """Yield a page; afterwards, fail if it logged anything, or asked another host."""
+def open_page(context, url, *, loses_server=False):
+    """Yield a page; afterwards, fail if it logged anything, or asked another host.
+
+    loses_server: whether the browser may log failed requests.
+    """
     page, complaints, asked = context.new_page(), [], []
     page.set_default_timeout(RUN_WALL_S * 1000)
     page.on("console", lambda message: complaints.append(message.text))
@@ -45,6 +48,8 @@ def open_page(context, url):
         yield page
     finally:
         page.close()
+        if loses_server:
+            complaints = [one for one in complaints if not one.startswith("Failed to load resource")]
         assert complaints == [], complaints
     assert {one.netloc for one in asked if one.scheme not in ("data", "blob")} == {urlsplit(url).netloc}
 

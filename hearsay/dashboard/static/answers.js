@@ -5,6 +5,7 @@ import { byId, write } from "./dom.js";
 import { count, isNumber, median, number, percent, plural, sum } from "./format.js";
 import { gradeOf, GRADES, rowsOf } from "./links.js";
 
+const MAX_NAMED = 8;
 const LEAST_CHANGE = 0.02;
 const ENOUGH_POINTS = 10;
 const STANDARD_ERRORS = 3;
@@ -14,11 +15,16 @@ const SECOND_DIFFERENCE = 0.6745 * Math.sqrt(6);
 export function drawAnswers(run) {
   answer("learning", learning(run));
   answer("worst-link", worstLink(run));
-  const { device, text } = run.slowest;
-  answer(
-    "slowest",
-    device === null ? [run.rounds > 0 ? "good" : "", "None", text] : ["warn", `Device ${device}`, text],
-  );
+  const { devices, findings } = run.stragglers;
+  const reason = findings.map(sentence).join(" ");
+  const names = `Device${devices.length > 1 ? "s" : ""} ${devices.slice(0, MAX_NAMED).join(", ")}`;
+  const more = devices.length > MAX_NAMED ? ` and ${count(devices.length - MAX_NAMED)} more` : "";
+  const none = [
+    run.rounds > 0 && !reason ? "good" : "",
+    "None",
+    reason || "No device has held up the others.",
+  ];
+  answer("slowest", devices.length > 0 ? ["warn", names + more, reason] : none);
 }
 
 export function answer(id, [tone, verdict, reason]) {
@@ -27,43 +33,44 @@ export function answer(id, [tone, verdict, reason]) {
   write(byId(id).querySelector(".reason"), reason);
 }
 
-function learning({ curves, score, summary, devices, rounds, rounds_planned: planned }) {
-  // After such a warning, no exchange could have produced the averaged model.
-  const [warning] = summary?.reach?.warnings ?? [];
-  const progress = (!warning && curves[METRICS + MEAN_MODEL + score.name]) || curves[METRICS + score.name];
+const sentence = (line) => `${line[0].toUpperCase()}${line.slice(1)}.`;
+
+/** The verdicts of the summary come first. Only if it has none is the trend of the curves judged. */
+function learning({ curves, score, summary, score_warning: scoreWarning, rounds, rounds_planned: planned }) {
+  const isAveraged = isNumber(summary?.mean_model_score);
+  const progress = curves[METRICS + MEAN_MODEL + score.name] ?? curves[METRICS + score.name];
   const [scores, losses] = [progress, curves.loss].map((curve) => curve?.mean.filter(isNumber) ?? []);
   const ofDevices = isNumber(summary?.score_mean) ? `${score.name} ${number(summary.score_mean)}` : "";
-  const isAveraged = !warning && isNumber(summary?.mean_model_score);
   const now = isAveraged ? `${score.name} ${number(summary.mean_model_score)}, averaged model` : ofDevices;
   const reason = [
     scores.length > 1 && `First evaluation ${number(scores[0])}.`,
     isAveraged && ofDevices && `Mean over devices ${number(summary.score_mean)}.`,
     summary?.scored_model && `The scored model is ${summary.scored_model}.`,
-    ofDevices && `Worst device ${number(summary.score_worst)}.`,
+    isNumber(summary?.score_worst) && `Worst device ${number(summary.score_worst)}.`,
     losses.length > 1 && `Training loss from ${number(losses[0], 3)} to ${number(losses.at(-1), 3)}.`,
   ].filter(Boolean).join(" ");
   const say = (tone, verdict) => [tone, now ? `${verdict}: ${now}` : verdict, reason];
 
-  const diverged = devices.filter((one) => one.diverged !== null && !one.attack);
+  const diverged = Object.keys(summary?.devices_diverged ?? {}).filter((one) => !(one in summary.attackers));
   if (diverged.length > 0) {
-    const first = Math.min(...diverged.map((one) => one.diverged));
     return [
       "bad",
       "No, it diverged",
-      `The loss or parameters of ${plural(diverged.length, "device")} are not finite, first in round ${
-        count(first)
-      }.`,
+      `The loss or parameters of ${plural(diverged.length, "device")} are not finite.`,
     ];
   }
-
-  if (warning) return say("warn", "Not together");
+  if (summary?.how === "failed") return say("bad", "The run failed");
+  if (summary?.reach?.warnings.length) return say("warn", "Not together");
+  if (scoreWarning) return say("warn", "No better than guessing");
 
   if (!planned && rounds > 0 && scores.length + losses.length === 0) {
     return ["", "Unknown", "The script has logged nothing yet; peer.log(loss=…, accuracy=…) adds curves."];
   }
 
   const gain = trend(scores) * (score.higher_is_better ? 1 : -1);
-  if (gain > 0) return say("good", "Yes");
+  const hasPassedBaseline = score.name === "accuracy" && scores[0] < summary?.majority_accuracy &&
+    summary.majority_accuracy < scores.at(-1);
+  if (gain > 0 || hasPassedBaseline) return say("good", "Yes");
   if (gain < 0) return say("bad", "No, it gets worse");
   if (trend(losses) < 0) {
     return scores.length < 2 ? say("good", "The loss falls") : say("warn", "Only the loss falls");
@@ -91,6 +98,7 @@ function trend(values) {
 
 /** The server decides which links are bad. Otherwise the highest loss is given beside its expectation. */
 function worstLink(run) {
+  if (run.noise_warning) return ["bad", "Noise exceeds the signal", sentence(run.noise_warning)];
   const links = rowsOf(run.links).filter(({ failed }) => failed !== null);
   if (links.length === 0) return ["", "None in use", "The devices have exchanged nothing."];
   const bad = links.filter((link) => link.is_bad);

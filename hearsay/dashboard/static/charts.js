@@ -40,22 +40,16 @@ export function countPoints(allCurves, lengthOf) {
   return counts;
 }
 
-/**
- * After a warning that the devices did not learn together, their own scores come first.
- * But if those were evaluated only at the end, only the averaged model has a learning curve.
- */
-export const prefersAveraged = (score, numPoints, isTogether) =>
-  isTogether || !(numPoints.get(METRICS + score) > 1);
-
 /** Offer the metrics among the names of some curves, and their axes; return the chosen ones. */
-export function chooseCurves(score, names, hasAxis, view, isAveraged = true) {
+export function chooseCurves(score, names, hasAxis, view) {
   const others = names.filter((name) => name.startsWith(METRICS)).map((name) => name.slice(METRICS.length));
   const metrics = [...new Set([score, ...others])];
-  const usual = isAveraged && metrics.includes(MEAN_MODEL + score) ? MEAN_MODEL + score : score;
+  const usual = metrics.includes(MEAN_MODEL + score) ? MEAN_MODEL + score : score;
   const metric = metrics.includes(view.metric) ? view.metric : usual;
   const isOffered = (name) => name === "round" || (Object.hasOwn(AXES, name) && hasAxis(name));
   const axis = isOffered(view.axis) ? view.axis : "round";
-  offer("metric", metrics.map((name) => [name, labelOf(name)]), metric);
+  const whose = (name) => (metrics.includes(MEAN_MODEL + name) ? ", mean over devices" : "");
+  offer("metric", metrics.map((name) => [name, labelOf(name) + whose(name)]), metric);
   check("axis", axis, isOffered);
   return { metric, axis };
 }

@@ -17,6 +17,7 @@ export function bindControls(view, choose) {
   onChange("axis", (axis) => ({ axis }));
   onChange("metric", (metric) => ({ metric }));
   onChange("span", (span) => ({ span }));
+  onChange("clock", (clock) => ({ clock }));
   onChange("stage", (stage) => ({ stage }));
   onChange("decision", (decision) => ({ decision }));
   onChange("device", (value) => ({ device: value === "" ? null : Number(value) }));
@@ -88,7 +89,19 @@ function bindTheme() {
     document.documentElement.style.colorScheme = isDark ? "dark" : "light";
     byId("theme").ariaPressed = `${isDark}`;
   };
-  show(system.matches);
-  system.addEventListener("change", () => show(system.matches));
-  byId("theme").addEventListener("click", () => show(byId("theme").ariaPressed !== "true"));
+  const showChosen = () => show((themeStore()?.getItem("dark") ?? `${system.matches}`) === "true");
+  showChosen();
+  system.addEventListener("change", showChosen);
+  byId("theme").addEventListener("click", () => {
+    show(byId("theme").ariaPressed !== "true");
+    themeStore()?.setItem("dark", byId("theme").ariaPressed);
+  });
+}
+
+function themeStore() {
+  try {
+    return globalThis.localStorage;
+  } catch {
+    return null; // a saved page in a sandboxed frame has no storage
+  }
 }

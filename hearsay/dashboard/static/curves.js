@@ -9,35 +9,39 @@ import {
   MEAN_MODEL,
   METRICS,
   NOT_TOGETHER,
-  prefersAveraged,
   shadeOf,
 } from "./charts.js";
 import { byId, fill, html, svg } from "./dom.js";
-import { sampleOf, styleOf } from "./lines.js";
+import { sampleOf } from "./lines.js";
 
 const isAveraged = (key) => key.startsWith(METRICS + MEAN_MODEL);
+/** Devices that finish without a coordinator cannot form the averaged model, but do evaluate their own. */
+const isCut = (run, key) =>
+  isAveraged(key) && key in (run?.curves ?? {}) && run.status === "finished" &&
+  run.summary?.mean_model_score === null;
 
-/** compared: {label, run} of each line; run is undefined until it has arrived. */
+/** compared: {label, style, run} of each line; run is undefined until it has arrived. */
 export function drawCurves(run, compared, view, redraw) {
   const hasAxis = (name) => Object.values(run.curves).every((curve) => curve[name] !== null);
   const isTogether = compared.every(({ run: one }) => !one?.summary?.reach?.warnings.length);
   const numPoints = countPoints(compared.map(({ run: one }) => one?.curves ?? {}), ({ mean }) => mean.length);
-  const showsAveraged = prefersAveraged(run.score.name, numPoints, isTogether);
-  const { metric, axis } = chooseCurves(
-    run.score.name,
-    Object.keys(run.curves),
-    hasAxis,
-    view,
-    showsAveraged,
-  );
+  const { metric, axis } = chooseCurves(run.score.name, Object.keys(run.curves), hasAxis, view);
   const isAlone = compared.length === 1;
   const linesOf = (key) =>
-    compared.flatMap(({ label, run: one }, place) => {
+    compared.flatMap(({ label, style, run: one }) => {
       const [curve, remark] = curveOf(one?.curves ?? {}, key);
       if (!curve?.[axis]) return [];
       const band = isAlone && key !== "consensus" && !isAveraged(key) ? [curve.low, curve.high] : null;
       const name = isAlone ? (isAveraged(key) ? "averaged model" : "mean") : label + remark;
-      return { label: name, style: styleOf(place), x: curve[axis], y: curve.mean, band };
+      const line = { label: name, style, x: curve[axis], y: curve.mean, band };
+      const own = one.curves[key.replace(MEAN_MODEL, "")];
+      if (!isCut(one, key) || !own) return line;
+      return [line, {
+        label: `${label} (mean over devices)`,
+        style,
+        x: own[axis].slice(-1),
+        y: own.mean.slice(-1),
+      }];
     });
   const markOf = (key) => {
     const own = run.curves[key];
@@ -52,7 +56,7 @@ function drawKey(run, compared, key, axis, isTogether) {
   const band = svg(
     "svg",
     { width: 16, height: 12 },
-    svg("rect", { width: 16, height: 12, fill: shadeOf(styleOf(0), 1) }),
+    svg("rect", { width: 16, height: 12, fill: shadeOf(compared[0].style, 1) }),
   );
   const lacks = (one) => {
     if (!one) return " (not read)";
@@ -60,6 +64,7 @@ function drawKey(run, compared, key, axis, isTogether) {
     const [curve, remark] = curveOf(one.curves, key);
     return curve ? remark : ` (no ${key.slice(METRICS.length)})`;
   };
+  const hasParts = run.has_parts && !isAveraged(key);
   const block = run.curves.loss?.block ?? 1;
   fill(
     byId("curve-key"),
@@ -68,15 +73,20 @@ function drawKey(run, compared, key, axis, isTogether) {
         html(
           "span",
           {},
-          sampleOf(styleOf(0)),
+          sampleOf(compared[0].style),
           isAveraged(key) ? "averaged model; loss: mean over devices" : "mean over devices",
         ),
-        html("span", {}, band, "range over devices"),
+        html(
+          "span",
+          {},
+          band,
+          `range over devices${hasParts ? ", on parts of the test set before the last round" : ""}`,
+        ),
       ]
-      : compared.map(({ label, run: one }, place) =>
-        html("span", {}, sampleOf(styleOf(place)), label + lacks(one))
-      ),
+      : compared.map(({ label, style, run: one }) => html("span", {}, sampleOf(style), label + lacks(one))),
     block > 1 && html("span", {}, `each point is the mean of ${block} rounds`),
+    compared.some(({ run: one }) => isCut(one, key)) &&
+      html("span", {}, "the averaged model was not evaluated to the end; the dot is the mean over devices"),
     !isTogether && isAveraged(key) && html("span", {}, NOT_TOGETHER),
   );
 }

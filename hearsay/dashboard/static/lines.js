@@ -31,6 +31,16 @@ export function styleOf(place, total = 0) {
     : { colour, dashes: DASHES[place], width: 2 };
 }
 
+/** The run that has each style. */
+let owners = [];
+
+/** Return the styles of the compared runs by their ids. A run keeps its style while others come and go. */
+export function stylesOf(ids) {
+  const added = ids.filter((id) => !owners.includes(id));
+  owners = DASHES.map((_, place) => (ids.includes(owners[place]) ? owners[place] : added.shift()));
+  return new Map(ids.map((id) => [id, styleOf(owners.indexOf(id))]));
+}
+
 /** Return the colour hsl(degrees 70% 46%) as #rrggbb. */
 function hue(degrees) {
   const channel = (offset) => {

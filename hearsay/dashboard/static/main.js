@@ -7,13 +7,14 @@ import { drawCurves } from "./curves.js";
 import { byId } from "./dom.js";
 import { drawEnergy } from "./energy.js";
 import { Frames } from "./frames.js";
+import { stylesOf } from "./lines.js";
 import { drawLinks } from "./links.js";
 import { drawMap } from "./map.js";
 import { drawHeader, drawNotes, drawTotals } from "./overview.js";
 import { chooseRuns, drawRuns, withShortLabels } from "./runs.js";
 import { drawSettings } from "./settings.js";
 import { openSource } from "./source.js";
-import { drawSweep, withStatus } from "./sweep.js";
+import { ACTIVE, drawSweep, withStatus } from "./sweep.js";
 import { drawTimeline } from "./timeline.js";
 import { drawTraffic } from "./traffic.js";
 import { drawWaiting } from "./waiting.js";
@@ -23,7 +24,6 @@ import { drawVerdicts } from "./verdicts.js";
 const MAX_SHARE = 0.025;
 const MAX_PAUSE_MS = 3000;
 
-const address = new URLSearchParams(location.hash.slice(1));
 const known = {
   index: null,
   runs: new Map(),
@@ -34,18 +34,19 @@ const known = {
 };
 /** null: the page chooses. For `round` that is the newest one. */
 const view = {
-  run: address.get("run"),
-  compared: address.has("with") ? address.getAll("with") : null,
-  axis: address.get("axis") ?? "round",
+  ...readAddress(),
   metric: null,
   round: null,
   span: null,
   device: null,
   omitted: [],
   stage: "train",
+  clock: null,
   decision: "sends",
   hasAllRows: false,
 };
+/** Numbers the documents, since a server that is started again counts its versions anew. */
+let version = 0;
 let isDue = false;
 let detailsDueMs = 0;
 let timer;
@@ -53,19 +54,25 @@ let timer;
 const source = openSource({
   index(index) {
     known.index = withShortLabels(index);
+    // The page stays with its first run. With `--live`, that is the one that goes on, and it may come later.
+    if (
+      view.run === null && index.runs.length > 0 && (!index.is_live || ACTIVE.includes(index.runs[0].status))
+    ) {
+      view.run = chooseRuns(known.index, view).shown;
+      history.replaceState(null, "", addressOf(view));
+    }
     follow();
     redraw();
   },
   run(run) {
     const isOneOfMany = known.runs.get(run.id)?.frame && (run.status === "running" || run.reading !== null);
-    // A server that is started again counts versions anew.
-    known.runs.set(run.id, { ...run, version: `${run.version} ${run.status} ${run.rounds}` });
+    known.runs.set(run.id, { ...run, version: ++version });
     if (run.id === known.frames?.id && run.frame) known.frames.add(run.frame);
     if (isOneOfMany) refresh();
     else redraw();
   },
   sweep(sweep) {
-    known.sweeps.set(sweep.id, sweep);
+    known.sweeps.set(sweep.id, { ...sweep, version: ++version });
     redraw();
   },
   connection(state) {
@@ -74,15 +81,24 @@ const source = openSource({
   },
 });
 
-/** Change what the user chose. The address keeps what is worth a bookmark. */
+/** The address keeps what is worth a bookmark. */
+function readAddress() {
+  const address = new URLSearchParams(location.hash.slice(1));
+  const compared = address.has("with") ? address.getAll("with") : null;
+  return { run: address.get("run"), compared, axis: address.get("axis") ?? "round" };
+}
+
+function addressOf({ run, compared, axis }) {
+  const pairs = [["run", run], ...(compared ?? []).map((id) => ["with", id]), ["axis", axis]];
+  return `#${new URLSearchParams(pairs.filter(([, value]) => value !== null))}`;
+}
+
+/** Change what the user chose. Another run gets an entry in the browser's history, so that Back returns. */
 function choose(changes) {
+  const isAnotherRun = "run" in changes && changes.run !== readAddress().run;
   Object.assign(view, changes);
   if (["run", "compared", "axis"].some((key) => key in changes)) {
-    const pairs = [["run", view.run], ...(view.compared ?? []).map((id) => ["with", id]), [
-      "axis",
-      view.axis,
-    ]];
-    history.replaceState(null, "", `#${new URLSearchParams(pairs.filter(([, value]) => value !== null))}`);
+    history[isAnotherRun ? "pushState" : "replaceState"](null, "", addressOf(view));
     follow();
   }
   redraw();
@@ -128,7 +144,7 @@ function draw() {
     return;
   }
   const run = known.runs.get(shown);
-  drawHeader(known.index, shown, run, known.connection);
+  drawHeader(known.index, shown, run, known.connection, view.run);
   byId("content").hidden = !run?.frame;
   if (!run?.frame) return;
   drawAnswers(run);
@@ -165,9 +181,12 @@ function drawDetails(run, compared) {
   drawWaiting(run);
   drawTraffic(run, view);
   const entries = compared.map((id) => known.index.runs.find((entry) => entry.id === id));
-  drawCurves(run, entries.map(({ id, label }) => ({ label, run: known.runs.get(id) })), view, redraw);
+  const styles = stylesOf(compared);
+  const lines = entries.map(({ id, label }) => ({ label, style: styles.get(id), run: known.runs.get(id) }));
+  drawCurves(run, lines, view, redraw);
 }
 
 const drawControls = bindControls(view, choose);
 addEventListener("resize", redraw);
+addEventListener("hashchange", () => choose(readAddress()));
 source.follow([]);

@@ -18,7 +18,7 @@ export function drawMap(run, frames, view, choose) {
   const frame = frames.at(-1);
   const isCrowded = run.devices.length > NUMBERS_UP_TO;
   map.classList.toggle("crowded", isCrowded);
-  const marks = run.devices.map((one) => markOf(one, frame, run.slowest.device));
+  const marks = run.devices.map((one) => markOf(one, frame, run.stragglers.devices));
 
   // Of many links only the worst stand out; all others are one faint path.
   const all = chosenLinks(run, frame, view);
@@ -116,14 +116,14 @@ function project([x0, y0, x1, y1], width, height) {
   return { place, pxPerM };
 }
 
-function markOf({ device, attack, diverged }, frame, slowest) {
+function markOf({ device, attack, diverged }, frame, stragglers) {
   return {
     lost: frame.state[device] === "lost",
     left: frame.state[device] === "left",
     absent: frame.state[device] === "absent",
     attacker: Boolean(attack),
     diverged: diverged !== null && diverged <= frame.round,
-    straggler: device === slowest,
+    straggler: stragglers.includes(device),
   };
 }
 
@@ -154,12 +154,13 @@ function symbol(mark, r, text) {
   );
 }
 
-function describe({ score, layout }, frame, device, mark) {
+function describe({ score, layout, has_parts: hasParts }, frame, device, mark) {
+  const part = hasParts ? " (on a part of the test set, except at the end)" : "";
   const place = layout ? "" : ` at (${number(frame.x_m[device], 3)}, ${number(frame.y_m[device], 3)}) m`;
   return [
     `device ${device}${place}`,
     ...namesOf(mark),
-    isNumber(frame.score[device]) && `${score.name} ${number(frame.score[device])}`,
+    isNumber(frame.score[device]) && `${score.name} ${number(frame.score[device])}${part}`,
     isNumber(frame.loss[device]) && `loss ${number(frame.loss[device])}`,
   ].filter(Boolean).join(", ");
 }

@@ -8,48 +8,61 @@ const CONNECTION = {
   open: "",
   lost:
     "The connection to the server is lost. The dashboard shows the last data received and is reconnecting.",
-  refused: "The server refused the connection. Each server has a new token: open the URL that it printed.",
-  ended: "The server has stopped. The dashboard shows the last data received.",
+  refused:
+    "The server has a new token. Open the URL that it printed in any tab, and this page will continue.",
+  ended: "The server has stopped. The dashboard shows the last data received, and waits for a new server.",
+  paused: "Updates are paused, since other tabs use the browser's connections. Click anywhere to continue.",
 };
 const SILENT =
   "The run is unfinished and its log has stopped growing. If the coordinator has exited, continue with hearsay resume.";
+const STOPPED =
+  "To continue the run, use hearsay resume with its folder, or repeat the command of its sweep.";
 
-/** run: the document of the run or sweep with the id `shown`, if it has arrived. */
-export function drawHeader(index, shown, run, connection) {
+/** run: the document of the run or sweep with the id `shown`, if it has arrived. wanted: the id in the address. */
+export function drawHeader(index, shown, run, connection, wanted) {
   const entries = index?.runs ?? [];
   const name = run?.name ?? entries.find(({ id }) => id === shown)?.name ?? index?.folder ?? "";
-  const status = run?.status ?? (index && !shown ? "waiting" : "loading");
+  const status = run?.status ?? (index && !shown ? (wanted ? "not found" : "waiting") : "loading");
   document.title = name ? `${name} · Hearsay` : "Hearsay";
   write(byId("name"), name);
   write(byId("status"), status);
   byId("status").dataset.status = status;
   write(byId("progress"), run?.frame ? progress(run) : run?.progress ?? "");
   const sweeps = (index?.sweeps ?? []).map(({ id, label }) => [id, `sweep: ${label}`]);
-  byId("run").hidden = sweeps.length + entries.length < 2;
+  byId("run").hidden = sweeps.length + entries.length < (shown ? 2 : 1);
   offer("run", [...sweeps, ...entries.map(({ id, label }) => [id, label])], shown ?? "");
   byId("to-sweep").value = entries.find(({ id }) => id === shown)?.sweep ?? "";
   byId("to-sweep").hidden = !byId("to-sweep").value;
   show(byId("connection"), CONNECTION[connection]);
-  show(byId("empty"), run?.frame || run?.progress || !index ? "" : nothingYet(index, shown, run, connection));
+  const hasContent = run?.frame || run?.progress || !index;
+  show(byId("empty"), hasContent ? "" : nothingYet(index, shown, run, connection, wanted));
   write(byId("about"), [run?.run_id, ...(run?.notes ?? [])].filter(Boolean).join(" · "));
   drawAlerts(run);
 }
 
 function progress(run) {
-  const hasStoppedEarly = (run.summary?.best_round ?? null) !== null;
-  const alive = run.devices.filter(({ state }) => state === "alive" || (hasStoppedEarly && state === "left"))
-    .length;
+  const { devices_lost: lost = [], devices_absent: absent = [], devices_left: left = [] } = run.summary ?? {};
+  const isFinished = run.status === "finished" && run.reading === null;
+  const numPresent = run.devices.length - lost.length - absent.length;
   const all = plural(run.devices.length, "device");
+  // Budgets and early stopping finish a run before its planned rounds, which may then be any large number.
+  const fewest = run.summary?.rounds < run.rounds ? `${count(run.summary.rounds)} to ` : "";
   return [
-    `round ${count(run.rounds)}${run.rounds_planned ? ` of ${count(run.rounds_planned)}` : ""}`,
-    alive === run.devices.length ? all : `${alive} of ${all}`,
+    isFinished && run.rounds < run.rounds_planned
+      ? fewest + plural(run.rounds, "round")
+      : `round ${count(run.rounds)}${run.rounds_planned ? ` of ${count(run.rounds_planned)}` : ""}`,
+    numPresent === run.devices.length ? all : `${numPresent} of ${all}`,
+    left.length > 0 && `${count(left.length)} exhausted ${left.length > 1 ? "their budgets" : "its budget"}`,
     run.clients && plural(run.clients, "client"),
-    run.valid && run.reading === null && (run.status === "finished" ? "valid" : "valid so far"),
+    run.valid && run.reading === null && (isFinished ? "valid" : "valid so far"),
     run.reading !== null && `${Math.floor(100 * run.reading)} % of the log read`,
   ].filter(Boolean).join(" · ");
 }
 
-function nothingYet(index, shown, run, connection) {
+function nothingYet(index, shown, run, connection, wanted) {
+  if (!shown && wanted) {
+    return `${index.folder} has no run ${wanted}. Choose another one from the list above.`;
+  }
   if (connection !== "open" && !run) return "The server has sent no data for this run.";
   if (!shown) return `No run has started in ${index.folder} yet. New runs appear automatically.`;
   if (!run || run.status === "loading") return "Reading the log…";
@@ -60,6 +73,7 @@ function nothingYet(index, shown, run, connection) {
 function drawAlerts(run) {
   const alerts = [
     run?.valid === false && ["bad", "Invalid results", run.invalid_reason],
+    run?.status === "stopped" && ["warn", "Stopped", STOPPED],
     run?.status === "silent" && ["warn", "No progress", SILENT],
     ...(run?.warnings ?? []).map((text) => ["warn", "Warning", text]),
   ].filter(Boolean);

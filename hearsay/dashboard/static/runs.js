@@ -2,7 +2,7 @@
 
 import { byId, html, refill, write } from "./dom.js";
 import { number, plural } from "./format.js";
-import { MAX_LINES, sampleOf, styleOf } from "./lines.js";
+import { MAX_LINES, sampleOf, stylesOf } from "./lines.js";
 
 const COMPARED_AT_FIRST = 6;
 let drawn = "";
@@ -17,13 +17,15 @@ export function withShortLabels(index) {
 /**
  * Return the id of the run or sweep that the page shows, and those of the runs in its charts.
  * At first these are the newest run with its namesakes, or the sweep that it belongs to.
+ * Nothing is shown if the chosen run does not exist.
  */
 export function chooseRuns(index, view) {
   const entries = index?.runs ?? [];
-  const named = entries.find(({ id }) => id === view.run);
-  const sweep = index?.sweeps.find(({ id }) => id === view.run)?.id ?? (named ? null : entries[0]?.sweep);
+  // `hearsay resume --live` serves the folder of the run itself, whose id is then a dot.
+  const isNamed = ({ id }) => id === view.run || (id === "." && view.run?.split("/").at(-1) === index.folder);
+  const sweep = view.run === null ? entries[0]?.sweep : index?.sweeps.find(isNamed)?.id;
   if (sweep) return { shown: sweep, compared: [], isSweep: true };
-  const shown = named ?? entries[0];
+  const shown = view.run === null ? entries[0] : entries.find(isNamed);
   if (!shown) return { shown: undefined, compared: [] };
   // A few runs of a sweep would misrepresent it.
   const namesakes = entries.filter((entry) => !shown.sweep && !entry.sweep && entry.name === shown.name)
@@ -47,7 +49,9 @@ export function drawRuns(index, shown, compared, choose) {
   const keys = index.differing.filter((key) => new Set(among.map(({ settings }) => settings[key])).size > 1);
   const { sweep } = index.runs.find(({ id }) => id === shown);
   const isAkin = (entry) => entry.sweep === sweep;
-  const hasOneScore = new Set(index.runs.map((one) => one.score_name)).size === 1;
+  const scoreNames = [
+    ...new Set(index.runs.filter(({ score }) => score !== null).map((one) => one.score_name)),
+  ];
 
   const row = ({ id, label, status, score, score_name: scoreName, settings }) => {
     const place = compared.indexOf(id);
@@ -67,7 +71,7 @@ export function drawRuns(index, shown, compared, choose) {
       html(
         "td",
         { class: "prose" },
-        html("label", { class: "pick" }, box, place >= 0 && sampleOf(styleOf(place))),
+        html("label", { class: "pick" }, box, place >= 0 && sampleOf(stylesOf(compared).get(id))),
       ),
       html(
         "th",
@@ -81,7 +85,11 @@ export function drawRuns(index, shown, compared, choose) {
         }, label),
       ),
       html("td", { class: "prose" }, status),
-      html("td", {}, hasOneScore || score === null ? number(score) : `${scoreName} ${number(score)}`),
+      html(
+        "td",
+        {},
+        scoreNames.length < 2 || score === null ? number(score) : `${scoreName} ${number(score)}`,
+      ),
       keys.map((key) => html("td", { class: "prose setting" }, settings[key] || "–")),
     );
   };
@@ -94,7 +102,7 @@ export function drawRuns(index, shown, compared, choose) {
         "tr",
         {},
         ["plot", "run", "status"].map((name) => html("th", { class: "prose" }, name)),
-        html("th", {}, hasOneScore ? index.runs[0].score_name : "score"),
+        html("th", {}, scoreNames.length === 1 ? scoreNames[0] : "score"),
         keys.map((key) => html("th", { class: "prose setting" }, key)),
       ),
     ),

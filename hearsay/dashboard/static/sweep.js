@@ -1,21 +1,13 @@
 // The dashboard of a sweep: the headline, the mean curve of each condition, and the table of conditions.
 
 import { answer } from "./answers.js";
-import {
-  chooseCurves,
-  countPoints,
-  curveOf,
-  drawCharts,
-  MEAN_MODEL,
-  NOT_TOGETHER,
-  prefersAveraged,
-} from "./charts.js";
+import { chooseCurves, countPoints, curveOf, drawCharts, MEAN_MODEL, NOT_TOGETHER } from "./charts.js";
 import { byId, fill, html, refill, write } from "./dom.js";
 import { bytes, count, isNumber, joules, largest, number, plural, seconds, smallest } from "./format.js";
 import { MAX_LINES, sampleOf, styleOf } from "./lines.js";
 
 const PROBLEMS = ["failed", "invalid"];
-const ACTIVE = ["starting", "running"];
+export const ACTIVE = ["starting", "running"];
 let drawn = "";
 
 /** Return a sweep whose runs have a `status`: that of sweep.json, or of the log while a run is unfinished. */
@@ -57,7 +49,8 @@ export function drawSweep(sweep, view, choose, redraw) {
   drawMeans(sweep, view, redraw);
 }
 
-const scoreOf = (condition) => condition.results.score_mean;
+/** The score of `hearsay table`: that of the averaged model if there is one, else the mean over devices. */
+const scoreOf = ({ results }) => results.mean_model_score ?? results.score_mean;
 
 function scores({ conditions, runs, score }, ranked) {
   if (ranked.length === 0) {
@@ -74,18 +67,22 @@ function scores({ conditions, runs, score }, ranked) {
     Math.abs(scoreOf(one).mean - scoreOf(best).mean) <= scoreOf(one).half_width + scoreOf(best).half_width;
   const numClose = ranked.slice(1).filter(overlaps).length;
   const numUnranked = conditions.length - ranked.length;
+  const numAveraged = ranked.filter(({ results }) => results.mean_model_score).length;
   const reason = [
     ranked.length > 1 ? `Best: ${told(best)}. Worst: ${told(worst)}.` : `For ${best.label}.`,
     numClose > 0 && `The best interval overlaps that of ${plural(numClose, "other condition")}.`,
+    numAveraged > 0 && numAveraged < ranked.length &&
+    "Conditions that have an averaged model count with its score.",
     numUnranked > 0 && `No ${score.name} for ${plural(numUnranked, "condition")}.`,
   ].filter(Boolean).join(" ");
-  const range = ranked.length > 1 ? rangeOf(ranked, "score_mean", number) : scoreOf(best).text;
-  return [numUnranked > 0 ? "warn" : "", `${score.name} ${range}`, reason];
+  const range = ranked.length > 1 ? rangeOf(ranked.map(scoreOf), number) : scoreOf(best).text;
+  const model = numAveraged === ranked.length ? ", averaged model" : "";
+  return [numUnranked > 0 ? "warn" : "", `${score.name} ${range}${model}`, reason];
 }
 
-/** Return the range of a quantity's means over some conditions as text; empty if none has it. */
-function rangeOf(conditions, name, format) {
-  const means = conditions.map(({ results }) => results[name]?.mean).filter(isNumber);
+/** Return the range of the means of some estimates as text; empty if there is none. */
+function rangeOf(estimates, format) {
+  const means = estimates.map((one) => one?.mean).filter(isNumber);
   return means.length === 0
     ? ""
     : [...new Set([smallest(means), largest(means)].map((mean) => format(mean)))].join(" to ");
@@ -97,7 +94,8 @@ function costs({ conditions }) {
     ["Simulated time", "air_s", seconds],
     ["Bytes sent", "megabytes", (size) => bytes(1e6 * size)],
     ["Wall-clock time", "wall_s", seconds],
-  ].map(([title, name, format]) => [title, rangeOf(conditions, name, format)]).filter(([, range]) => range);
+  ].map(([title, name, format]) => [title, rangeOf(conditions.map(({ results }) => results[name]), format)])
+    .filter(([, range]) => range);
   if (!first) return ["", "No results yet", ""];
   return [
     "",
@@ -162,7 +160,11 @@ function drawConditions(sweep, best, omitted, choose) {
       html("td", {}, numFinished < runs.length ? `${numFinished} of ${runs.length}` : `${numFinished}`),
       columns.map(([name]) => {
         const { text = "–", n = numFinished } = results[name] ?? {};
-        return html("td", { class: name }, n < numFinished ? `${text} (n = ${n})` : text);
+        return html(
+          "td",
+          { class: results[name] === scoreOf(condition) && "score" },
+          n < numFinished ? `${text} (n = ${n})` : text,
+        );
       }),
       html("td", { class: "prose runs" }, runs.map((run) => [link(run), " "])),
     );
@@ -197,14 +199,7 @@ function drawMeans(sweep, view, redraw) {
   );
   const hasAxis = (name) =>
     sweep.conditions.some(({ curves }) => Object.values(curves).some((one) => name in one));
-  const showsAveraged = prefersAveraged(sweep.score.name, numPoints, sweep.learned_together);
-  const { metric, axis } = chooseCurves(
-    sweep.score.name,
-    [...numPoints.keys()],
-    hasAxis,
-    view,
-    showsAveraged,
-  );
+  const { metric, axis } = chooseCurves(sweep.score.name, [...numPoints.keys()], hasAxis, view);
   const plotted = sweep.conditions.filter(({ label }) => !view.omitted.includes(label));
   const linesOf = (key) =>
     plotted.flatMap(({ label, style, curves }) => {

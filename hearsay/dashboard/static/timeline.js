@@ -1,6 +1,7 @@
-// Where the wall-clock time of each device goes, round by round.
+// Where the wall-clock or simulated time of each device goes, round by round.
 
 import { bar, deviceRow, keyOf, listed, stack } from "./bars.js";
+import { check } from "./controls.js";
 import { byId, fill, html } from "./dom.js";
 import { largest, seconds, sum } from "./format.js";
 import { roundsOf } from "./frames.js";
@@ -14,10 +15,23 @@ const OPTIONAL = ["channel", "checkpoint"];
 export function drawTimeline(run, allFrames, view) {
   const { stage, device: chosen } = view;
   const card = byId("timeline");
+  const hasBothClocks = Boolean(run.summary?.shows_simulated_costs) && run.summary.clock !== "wall";
+  const isSimulated = hasBothClocks &&
+    (view.clock ? view.clock === "air_s" : run.stragglers.simulated.length > 0);
+  const clock = isSimulated ? "air_s" : "wall_s";
+  const stages = isSimulated ? Object.keys(run.frame.air_s) : run.stages;
+  const percentiles = isSimulated ? [] : PERCENTILES;
+  check("clock", clock);
+  byId("clock").hidden = !hasBothClocks;
+  byId("stage").parentElement.hidden = isSimulated;
+  const isStraggler = (device) => run.stragglers.devices.includes(device);
   const frames = allFrames.slice(-Math.max(1, Math.floor(card.clientWidth / PX_PER_ROUND) - 1));
   // Devices have no common clock. So each round begins at a common line, and is as wide as its longest row.
-  const durations = frames.map(({ wall_s }) =>
-    Math.max(0, largest(run.devices.map(({ device }) => sum(run.stages.map((name) => wall_s[name][device])))))
+  const durations = frames.map((frame) =>
+    Math.max(
+      0,
+      largest(run.devices.map(({ device }) => sum(stages.map((name) => frame[clock][name][device])))),
+    )
   );
   const perSecond = (1 - GAP * (frames.length - 1)) / (sum(durations) || 1);
   const starts = durations.map((_, i) => sum(durations.slice(0, i)) * perSecond + i * GAP);
@@ -25,8 +39,8 @@ export function drawTimeline(run, allFrames, view) {
   const row = (one) => {
     const parts = frames.flatMap((frame, i) =>
       stack(
-        run.stages.map((name) => {
-          const time = frame.wall_s[name][one.device] ?? 0;
+        stages.map((name) => {
+          const time = frame[clock][name][one.device] ?? 0;
           return [name, time * perSecond, `round ${roundsOf(frame)}, ${name}: ${seconds(time)}`];
         }),
         starts[i],
@@ -36,9 +50,9 @@ export function drawTimeline(run, allFrames, view) {
     return deviceRow(
       one,
       chosen,
-      [one.device === run.slowest.device && "straggler"],
-      html("td", { class: "grow" }, bar(parts, `mean per round: ${means}`)),
-      PERCENTILES.map((name) => html("td", {}, seconds(one.wall_s[stage]?.[name]))),
+      [isStraggler(one.device) && "straggler"],
+      html("td", { class: "grow" }, bar(parts, `mean wall-clock time per round: ${means}`)),
+      percentiles.map((name) => html("td", {}, seconds(one.wall_s[stage]?.[name]))),
     );
   };
   const ticks = frames.map((frame, i) => {
@@ -51,9 +65,8 @@ export function drawTimeline(run, allFrames, view) {
     Object.assign(tick.style, { left: `${100 * starts[i]}%`, width: `${100 * durations[i] * perSecond}%` });
     return tick;
   });
-  const busy = (
-    { device, wall_s },
-  ) => (device === run.slowest.device ? Infinity : (wall_s.round?.mean ?? 0) - (wall_s.wait?.mean ?? 0));
+  const busy = ({ device, wall_s }) =>
+    isStraggler(device) ? Number.MAX_VALUE : (wall_s.round?.mean ?? 0) - (wall_s.wait?.mean ?? 0);
   fill(
     card.querySelector("table"),
     html(
@@ -64,12 +77,12 @@ export function drawTimeline(run, allFrames, view) {
         {},
         html("th", { class: "prose" }, "device"),
         html("th", { class: "ticks" }, html("div", {}, ticks)),
-        PERCENTILES.map((name) => html("th", {}, name)),
+        percentiles.map((name) => html("th", {}, name)),
       ),
     ),
     html("tbody", {}, listed(run.devices, busy, view).map(row)),
   );
-  const used = run.stages.filter((name) =>
+  const used = stages.filter((name) =>
     !OPTIONAL.includes(name) || frames.some(({ wall_s }) => largest(wall_s[name]) * perSecond > 0.0005)
   );
   fill(

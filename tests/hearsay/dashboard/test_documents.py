@@ -9,7 +9,7 @@ from math import inf, nan
 import numpy as np
 import pytest
 
-from coordinator.results.log.events import Died, Left, Returned
+from coordinator.results.log.events import CoordinatorLost, Died, Ended, Left, Returned
 from hearsay.dashboard import timeline
 from hearsay.dashboard.html_file import embedded
 from hearsay.dashboard.stage_times import STAGES, StageTimes
@@ -20,7 +20,6 @@ from tests.support.builders import make_cost, make_link, make_report, make_stage
 from tests.support.logs import STARTED
 from tests.support.pages import rounds_of, shown, write_run
 from tests.support.traces import POSITIONS
-from tests.support.waiting import BUILT_IN, waiting_log
 
 STORED = ROOT / "tests" / "releases" / "stored"
 EQUAL = ("rounds", "accuracy_mean", "loss_mean", "joules", "air_s", "wall_s", "bytes_sent", "packets_lost")
@@ -216,7 +215,7 @@ def test_long_runs_have_means_of_spans_in_the_same_memory(monkeypatch):
     spans = past.spans(640, max_numbers=10**6)
     assert [span.loss[0] for span in spans] == [first + 63.5 for first in range(0, 640, 128)]
     assert {span.packet_loss[0] for span in spans} == {0.05}
-    assert [span.first for span in past.spans(640, max_numbers=52)] == [0, 512]
+    assert [span.first for span in past.spans(640, max_numbers=64)] == [0, 512]
     assert past.costs(np.array([100, 640]))["bytes"].tolist() == [700, 4480]
 
 
@@ -229,55 +228,30 @@ def test_many_links_take_no_rounds_from_a_short_run(monkeypatch):
     assert [span.pairs.tolist() for span in past.spans(4, 10**6)] == [[[0, 1]]] * 2 + [[[0, 2]]] * 2
 
 
-@pytest.mark.parametrize(
-    ("extra_wall_s", "compute_air_s", "named"),
-    [
-        pytest.param(lambda round_: 0, 1.0, None, id="noise"),
-        pytest.param(lambda round_: 0.05, 1.0, 1, id="a little slower in every round"),
-        pytest.param(lambda round_: 9 * (round_ == 7), 1.0, 1, id="one long pause"),
-        pytest.param(lambda round_: 0.9 * (round_ == 7), 1.0, None, id="one hiccup"),
-        pytest.param(lambda round_: 0, 1.5, 1, id="slower modelled processor"),
-    ],
-)
-def test_slowest_device(tmp_path, extra_wall_s, compute_air_s, named):
-    """All rounds last equally long on all devices, since they wait for each other."""
-    events, random = [STARTED], np.random.default_rng(0)
-    for round_ in range(30):
-        work_s = random.uniform(0.06, 0.12, 3) + np.array([0, extra_wall_s(round_), 0])
-        for device, own_s in enumerate(work_s):
-            stages = make_stages(train=own_s, wait=work_s.max() - own_s)
-            cost = make_cost(compute_air_s=compute_air_s if device == 1 else 1.0)
-            events.append(make_report(device, round_, wall_s=work_s.max(), stages_wall_s=stages, cost=cost))
-    write_run(tmp_path, events)
-    slowest = shown(tmp_path)["slowest"]
-    assert slowest["device"] == named
-    assert slowest["text"].startswith("The slowest device" if named is None else "Device 1 ")
+def test_simulated_times_of_a_round(tmp_path):
+    links = {1: make_link(tx_air_s=0.5)}
+    costs = [make_cost(air_s=4.0, compute_air_s=1.0), make_cost(air_s=7.0, compute_air_s=2.0)]
+    write_run(
+        tmp_path, [STARTED, *(one for k in (0, 1) for one in rounds_of([k], cost=costs[k], links=links))]
+    )
+    of_device_0 = [
+        {name: of[0] for name, of in frame["air_s"].items()} for frame in shown(tmp_path)["frames"]
+    ]
+    assert of_device_0 == [{"train": 1, "send": 0.5, "wait": 2.5}, {"train": 2, "send": 0.5, "wait": 0.5}]
 
 
-@pytest.mark.parametrize(("compute_air_s", "named"), [(1.0, None), (1.5, 1)])
-def test_device_that_slept_less_is_not_slower(tmp_path, compute_air_s, named):
-    events = [STARTED]
-    for round_, device in np.ndindex(4, 3):
-        is_awake = device == 1 or round_ % 2
-        cost = make_cost(compute_air_s=is_awake * (compute_air_s if device == 1 else 1.0))
-        events.append(make_report(device, round_, local_steps=5 * is_awake, cost=cost))
-    write_run(tmp_path, events, graph={"sleep_share": 0.5})
-    assert shown(tmp_path)["slowest"]["device"] == named
-
-
-@pytest.mark.parametrize(
-    ("link_s", "named", "said"), [(0, 1, "set training.local_wall_s = 1,"), (20, None, "for the links")]
-)
-def test_straggler_of_sites_is_that_of_the_summary(tmp_path, link_s, named, said):
-    write_run(tmp_path, waiting_log([1.0, 5.0, 1.0], BUILT_IN, link_s=link_s)[1], **BUILT_IN)
-    slowest = shown(tmp_path)["slowest"]
-    assert (slowest["device"], said in slowest["text"]) == (named, True)
-
-
-def test_device_with_time_for_more_steps_is_not_slower(tmp_path):
-    events = [STARTED]
-    for round_, device in np.ndindex(4, 3):
-        steps = 5 if device == 1 else 2
-        events.append(make_report(device, round_, local_steps=steps, cost=make_cost(compute_air_s=steps)))
-    write_run(tmp_path, events, training={"local_wall_s": 1.0})
-    assert shown(tmp_path)["slowest"]["device"] is None
+def test_faults_outages_and_a_stop_are_events(tmp_path):
+    events = [
+        STARTED,
+        *rounds_of([0]),
+        *rounds_of([1, 2], faults=(0,)),
+        CoordinatorLost(rounds=3),
+        *rounds_of([3]),
+        Ended(how="stopped", rounds=(4, 4, 4), wall_s=1),
+    ]
+    write_run(tmp_path, events, fault=[{"kind": "partition", "devices": [0, 1], "round": 1, "rounds": 2}])
+    assert [(one["round"], one["text"]) for one in shown(tmp_path)["incidents"]] == [
+        (2, "injected fault: partition, devices 0, 1 for 2 rounds"),
+        (3, "the coordinator was lost after round 3, and the devices continued"),
+        (4, "the run stopped"),
+    ]

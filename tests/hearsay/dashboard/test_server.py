@@ -149,7 +149,7 @@ def test_live_page_sees_the_end_of_its_run(hearsay, small, hold):
         hold.release()
         last = [data for name, data in events if name == "run"][-1]
     code, stdout, _ = run.finish()
-    assert (code, last["status"], last["slowest"]["device"]) == (0, "finished", 2)
+    assert (code, last["status"], last["stragglers"]["devices"]) == (0, "finished", [2])
     assert last["summary"].items() <= json.loads(stdout).items()
 
 

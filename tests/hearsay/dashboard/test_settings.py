@@ -2,6 +2,7 @@
 
 import json
 
+from coordinator.results.log.events import Ended
 from hearsay.dashboard.html_file import embedded
 from tests.support.logs import STARTED
 from tests.support.pages import shown, write_run
@@ -17,10 +18,16 @@ def test_changed_settings_come_first(tmp_path):
 
 
 def test_files_lose_their_folders(tmp_path):
-    write_run(tmp_path, [STARTED], data={"kind": "table", "file": "/home/ann/rows.csv", "label": "y"})
+    """The runs differ in their files, so the list of runs has them too."""
+    error = 'error in net.py:\n  File "/home/ann/net.py", line 7\n/home/ann/rows.csv: bad; see /home/ann/logs'
+    for name, file in {"a": "/home/ann/rows.csv", "b": "../home/ann/my rows/more.csv"}.items():
+        events = [STARTED, Ended(how="failed", rounds=(0, 0, 0), wall_s=1, failure=error)]
+        write_run(tmp_path / name, events, data={"kind": "table", "file": file, "label": "y"})
     text = embedded(tmp_path)
-    assert b'"rows.csv"' in text
-    assert b"/home/ann" not in text
+    assert b"/ann" not in text
+    documents = json.loads(text)
+    assert {run["settings"]["data.file"] for run in documents["index"]["runs"]} == {"rows.csv", "more.csv"}
+    assert documents["runs"]["a"]["invalid_reason"].endswith(error.replace("/home/ann", "…"))
 
 
 def test_no_secrets(tmp_path):
