@@ -31,7 +31,7 @@ from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import PrivateSteps, private_steps
 from node.learning.slowdown import SlowdownMeter
-from node.learning.source import Share
+from node.learning.source import Share, subset
 from node.learning.supervised import Supervised, reports_progress
 from node.learning.task import Task
 from node.learning.training import HeadStart, Trainer
@@ -68,6 +68,7 @@ from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
 from protocol.host.storage.opened_files import watch_device
 from protocol.host.system import return_free_memory
+from protocol.partition import Indices
 from protocol.random_streams import Purpose, sub_seed
 from protocol.stored.earlier_run import MISSING_MODEL_REMEDY
 from protocol.stored.fixed_schema import require_same_encoding
@@ -81,6 +82,10 @@ class _Learner:
 
     task: Task
     data: AgreedData
+    own_share: Share
+    """The share with only those test samples that belong to the device."""
+    own_rows: Indices | None
+    """Their indices in a common test set, unless a server scores them."""
     model: FlatModel
     trainer: Trainer
     private: PrivateSteps | None
@@ -91,6 +96,16 @@ class _Learner:
     warnings: tuple[str, ...]
     needs_parameters: bool
     """Whether the device lacks the model of `model.start_from`, so that a neighbour has to send it."""
+
+    @property
+    def has_own_test(self) -> bool:
+        """Whether the device scores other samples than the others."""
+        return self.data.summary.has_own_test or self.own_rows is not None
+
+    @property
+    def num_test(self) -> int:
+        """The number of samples in its final scores."""
+        return len((self.own_share if self.has_own_test else self.data.share).test)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -164,15 +179,21 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
     advance_with(model.module, only_layers=reports_progress(task))
     introduce(task, model.module, data.share)
     private = private_steps(experiment, model.module, len(data.share.train), device)
-    has_verdict = experiment.has_verdict and device in learners(experiment)
+    owners = data.share.owners
+    own_share = data.share
+    if owners and not experiment.data.clients:
+        own_share = replace(own_share, test=subset(own_share.test, owners.rows[device]))
+    has_verdict = experiment.has_verdict and device in learners(experiment) and len(own_share.test) > 0
     return _Learner(
         task=task,
         data=data,
+        own_share=own_share,
+        own_rows=owners.rows[device] if owners and not experiment.scores_clients_centrally else None,
         model=model,
         private=private,
         allowance=allowance,
         trainer=_create_trainer(welcome, model, data.share, task, private),
-        personal=PersonalModels(welcome, model, data.share, task, data.schema) if has_verdict else None,
+        personal=PersonalModels(welcome, model, own_share, task, data.schema) if has_verdict else None,
         flops_per_sample=flops_per_sample,
         warnings=(*data.share.warnings, *warnings),
         needs_parameters=needs_parameters,
@@ -227,6 +248,7 @@ def _join_run(
     experiment = session.welcome.experiment
     device = session.welcome.device
     num_samples = data.share.num_samples if device in learners(experiment) else 0
+    owners = data.share.owners if session.coordinator else None  # the log of a site names no group
     return take_part(
         session,
         learner.model,
@@ -239,7 +261,9 @@ def _join_run(
         num_samples=num_samples,
         num_clients=len(data.share.clients.parts) if data.share.clients else 0,
         update_weight=data.share.weight,
-        num_test=len(data.share.test),
+        num_test=learner.num_test,
+        has_own_test=learner.has_own_test,
+        client_name=owners.names[device] if owners and learner.has_own_test else "",
         fingerprint=data.summary.fingerprint,
         score=score_of(learner.task),
         flops_per_sample=learner.flops_per_sample,
@@ -314,16 +338,19 @@ def _create_records(
     experiment = participant.welcome.experiment
     device = participant.welcome.device
     averager = participant.averager
-    own_test = learner.data.summary.has_own_test
     records = RoundRecords(
         experiment=experiment,
         trainer=learner.trainer,
         averager=averager,
-        duties=Duties(experiment, device, has_own_test=own_test),
+        duties=Duties(
+            experiment, device, has_own_test=learner.has_own_test, has_test_rows=learner.num_test > 0
+        ),
         checkpoints=checkpoints,
-        reporter=participant.create_reporter(has_own_test=own_test),
+        reporter=participant.create_reporter(has_own_test=learner.has_own_test),
         evaluates_throughout=is_evaluated_throughout(experiment, device),
         part=learner.data.share.test_part,
+        own_rows=learner.own_rows,
+        owners=learner.data.share.owners,
         best_round=best_round,
     )
     if evaluates_mean(experiment) and coordinator:
@@ -363,7 +390,7 @@ def _create_checkpoints(
 def _create_conclusion(participant: Participant, learner: _Learner, agent: Agent) -> Conclusion:
     return Conclusion(
         participant=participant,
-        share=learner.data.share,
+        share=learner.own_share,
         task=learner.task,
         schema=learner.data.schema,
         personal=learner.personal,

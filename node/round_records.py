@@ -8,8 +8,10 @@ from node.aggregation.aggregator import Outcome
 from node.aggregation.duties import Duties
 from node.averager import Averager
 from node.learning.class_metrics import ClassMetrics
+from node.learning.source import Owners
 from node.learning.training import Trainer
 from node.records.checkpoints import Checkpoints
+from node.records.client_scores import common_scores
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import LocalUpdate, Reporter
 from node.validation.best_round import BestRound
@@ -33,7 +35,11 @@ class RoundRecords:
     best_round: BestRound | None = None
     part: Indices | None = None
     """The test samples that the device scores before its last round; None for all."""
+    own_rows: Indices | None = None
+    """The samples of a common test set that this device owns and scores; None for all."""
+    owners: Owners | None = None
     rounds_done: int = 0
+    _has_global_model: bool = False
     _has_final_scores: bool = False
 
     def record(self, round_: int, learned: LocalUpdate, outcome: Outcome) -> None:
@@ -45,7 +51,7 @@ class RoundRecords:
         self.checkpoints.save_if_due(round_ + 1)
         is_last = self.averager.planner.is_last(round_)
         if_continued = metrics if is_last else None
-        if is_last and (not metrics or self.part is not None):
+        if is_last and (self._take_final_model_(round_ + 1) or not metrics or self.part is not None):
             metrics = self._evaluate(round_)  # after the checkpoint: a longer run would not draw for it
         self._has_final_scores = is_last
         self.rounds_done += 1  # only now, since a stop may break off the evaluation
@@ -56,9 +62,27 @@ class RoundRecords:
         self.reporter.send(report, metrics)
 
     def score_final_model(self) -> None:
-        """Score the whole test set if the budgets have ended the rounds without notice."""
-        if self.rounds_done and not self._has_final_scores and self.averager.planner.leave_reason:
-            self.reporter.send_final(self._evaluate(self.rounds_done - 1))
+        """After the rounds, send the final scores that no report has had; raises Leave."""
+        if not (self._has_final_scores or self.experiment.is_evaluation):
+            # The budgets have ended the rounds without notice, or the run was resumed after its last one.
+            self._take_final_model_(self.rounds_done)
+            if self.rounds_done and self.averager.planner.leave_reason:
+                self.reporter.send_final(self._evaluate(self.rounds_done - 1))
+        if self.owners:
+            for scores in common_scores(self.experiment, self.duties.device, self.trainer, self.owners):
+                self.reporter.send_common(scores)
+
+    def _take_final_model_(self, rounds_done: int) -> bool:
+        """After the last round, get the server's model if it is needed; return whether it has arrived."""
+        experiment = self.experiment
+        if (
+            rounds_done == experiment.rounds
+            and experiment.hands_out_final_model
+            and self.duties.scores_itself
+        ):
+            self._has_global_model = self.averager.collective.hand_out_(rounds_done)
+            self.averager.watch.skip()
+        return self._has_global_model
 
     def report_scores(self) -> None:
         """In a run that only evaluates, report the model's test scores as a round without training."""
@@ -87,9 +111,12 @@ class RoundRecords:
 
     def _evaluate(self, round_: int, part: Indices | None = None) -> dict[str, float]:
         """Return the metrics of the task on the test set, if this device has to; its time is in no round."""
-        is_last = self.averager.planner.is_last(round_)
-        is_due = self.duties.evaluates(round_, sits_out=self.averager.sits_out, is_last=is_last)
-        metrics = self.trainer.evaluate(part) if is_due else {}
+        is_averaged = self.averager.planner.is_last(round_) and self.experiment.has_final_average
+        has_final_model = is_averaged or self._has_global_model or self.experiment.is_evaluation
+        is_due = self.duties.evaluates(
+            round_, sits_out=self.averager.sits_out, has_final_model=has_final_model
+        )
+        metrics = self.trainer.evaluate(self.own_rows if part is None else part) if is_due else {}
         if isinstance(metrics, ClassMetrics):
             metrics.is_part = part is not None
         if self.best_round:  # clients need not test the server's model, but have validation rows of their own

@@ -126,6 +126,8 @@ class Recorder:
             self._show_earlier_rounds(started)
             point = replace(point, rounds=self._roster.first_round)
             resumed = point.resumed(pids=started.pids, absent=started.absent, processors=started.processors)
+            if started.client_names and not self._folder.history.started.client_names:
+                resumed = resumed.model_copy(update=started.model_dump(include={"num_test", "client_names"}))
             has_new_edges = started.links_change and started.edges != self._folder.history.started.edges
             self.note(resumed.model_copy(update={"edges": started.edges}) if has_new_edges else resumed)
             if self._launcher_warnings:

@@ -14,23 +14,31 @@ class Duties:
     device: int
     has_own_test: bool
     """Whether its test set differs from those of other devices."""
+    has_test_rows: bool = True
 
-    def evaluates(self, round_: int, *, sits_out: bool = False, is_last: bool = False) -> bool:
+    def evaluates(self, round_: int, *, sits_out: bool = False, has_final_model: bool = False) -> bool:
         """Say whether the device's model is of interest after a round.
 
         That is the model of each server. A client that has just received it evaluates it only if its
         own test set or components of the model may give another result. With a policy, clients receive it at
         the start of a round, unless they sit that round out. With a wall-clock deadline, those without it
-        sit the next round out. A final average gives it to all of them.
+        sit the next round out.
+
+        has_final_model: whether the device has got the server's last model, whatever its turn.
         """
-        if self.device < self.experiment.aggregation.num_relays:
+        if self.device < self.experiment.aggregation.num_relays or not self.has_test_rows:
             return False
         if not (num_servers := self.experiment.aggregation.num_servers) or self.device < num_servers:
             return True
-        if is_last and self.experiment.has_final_average:
+        if has_final_model:
             has_received = True
         elif self.experiment.has_decisions or self.experiment.has_server_deadline:
             has_received = not sits_out
         else:
             has_received = is_sampled(self.experiment, self.device, round_ + 1)
-        return (self.has_own_test or bool(self.experiment.model.local)) and has_received
+        return self.scores_itself and has_received
+
+    @property
+    def scores_itself(self) -> bool:
+        """Whether the score of a client may differ from that of its server."""
+        return self.has_own_test or bool(self.experiment.model.local)

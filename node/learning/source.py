@@ -138,6 +138,16 @@ class ClientSamples:
 
 
 @dataclass(frozen=True)
+class Owners:
+    """The clients of a common test set, in the order of the partition; any base stations come first."""
+
+    names: Sequence[str]
+    num_train: Sequence[int]
+    rows: Sequence[Indices]
+    """The indices of each client's test samples."""
+
+
+@dataclass(frozen=True)
 class Share:
     """One device's training and test samples."""
 
@@ -156,11 +166,13 @@ class Share:
     validation_groups: Indices | None = None
     """The group of each validation sample, counted from 0; None unless the data have several groups."""
     test_groups: Indices | None = None
-    """The same for the test samples."""
+    """The same for the test samples; with `owners`, for those of this device."""
     all_rows: SampleSource | None = None
     """For final rounds: the training samples together with those that were held out."""
     clients: ClientSamples | None = None
     """With `data.clients`, these replace `train` and `weight` in each round."""
+    owners: Owners | None = None
+    """None unless the samples of a common test set belong to clients."""
     test_part: Indices | None = None
     """The test samples that the device scores before its last round; None for all."""
     warnings: tuple[str, ...] = ()

@@ -225,6 +225,10 @@ class Reporter:
             Scored(device=self._welcome.device, **dict(self._evaluation(metrics, is_last=True)))
         )
 
+    def send_common(self, scores: Scored) -> None:
+        """Send scores of a model that all clients have in common."""
+        self._control.send(scores)
+
     def _evaluation(self, metrics: dict[str, float], *, is_last: bool = False) -> Evaluation:
         return Evaluation(metrics=self._fitting(metrics), classes=self._classes(metrics, is_last=is_last))
 

@@ -29,8 +29,9 @@ def last_checkpoint_round(experiment: Experiment, run_dir: Path) -> int:
 
 
 def has_special_last_round(experiment: Experiment) -> bool:
-    """Say whether the last round returns to the best model, ends with an average, or lacks its overlap."""
-    return experiment.validation.is_on or experiment.has_final_average or experiment.overlap_steps > 0
+    """Say whether the last round returns to the best model, ends with a common one, or lacks its overlap."""
+    ends_alike = experiment.has_final_average or experiment.hands_out_final_model
+    return experiment.validation.is_on or ends_alike or experiment.overlap_steps > 0
 
 
 def changes_earlier_rounds(experiment: Experiment) -> str:

@@ -119,9 +119,26 @@ class UncheckedExperiment(Section):
     @property
     def has_collective_calls(self) -> bool:
         """Whether devices may compute a mean over all of them between two rounds."""
-        return (
-            self.has_script or self.has_final_average or self.validation.is_on or self.aggregation.is_secure
-        )
+        at_end = self.has_final_average or self.hands_out_final_model
+        return at_end or self.has_script or self.validation.is_on or self.aggregation.is_secure
+
+    @property
+    def scores_clients_centrally(self) -> bool:
+        """Whether servers have the model of each client, and so can score it on common data."""
+        return bool(self.data.clients) or (self.aggregation.num_servers > 0 and not self.model.local)
+
+    @property
+    def hands_out_final_model(self) -> bool:
+        """Whether clients that score themselves get the server's last model, since they may lack it."""
+        aggregation, data = self.aggregation, self.data
+        if aggregation.num_servers != 1 or aggregation.is_secure or self.has_script or self.has_final_average:
+            return False
+        is_lossless = self.radio.kind == "ideal" and self.codec.kind == "float32"
+        is_exact = is_lossless or aggregation.has_ideal_downlink
+        selects = aggregation.participation < 1 or self.has_decisions
+        skips = aggregation.server_skips_stragglers or aggregation.has_buffer
+        may_have_own_tests = data.has_own_test_files or (is_custom(data.kind) and not data.clients)
+        return (selects or skips or not is_exact) and (may_have_own_tests or bool(self.model.local))
 
     @property
     def has_server_deadline(self) -> bool:

@@ -5,10 +5,12 @@ import shutil
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 import pytest
 import torch
 from safetensors.torch import save_file
 
+from hearsay.sweeps.analysis.export import write_tables
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from node.assembly import prepare_custom_components
@@ -248,7 +250,8 @@ def test_run_with_custom_components(shell, study, tmp_path):
     summary = json.loads(stdout)
     assert summary["score"] == {"name": "test_loss", "higher_is_better": False}
     assert summary["score_worst"] >= summary["score_mean"] > 0
-    assert summary["metrics_mean"]["num_samples"] == 32
+    clients = pd.read_csv(write_tables([tmp_path / "run"], "csv", None)[-1])
+    assert clients["test_num_samples"].sum() == clients["num_test"].sum() == 32
     assert summary["accuracy_mean"] is None
     shutil.rmtree(tmp_path / "run" / "logs", ignore_errors=True)
     study.unlink()

@@ -1,4 +1,4 @@
-"""Tables of a run as pandas DataFrames: one row per device and round, per device, or per directed link.
+"""Tables of a run as pandas DataFrames: one row per device and round, per device, client or directed link.
 
 Columns have the names and units of `summary.json`. Without simulated time (`runtime.clock = "wall"`),
 simulated seconds and joules are NaN.
@@ -11,6 +11,7 @@ from math import fsum, log10, nan
 
 import pandas as pd
 
+from coordinator.results.history.clients import client_scores
 from coordinator.results.history.energy_totals import by_device, has_extra_costs, joules_of
 from coordinator.results.history.history import MEAN_MODEL, History
 from coordinator.results.history.real_traffic import real_traffic
@@ -212,8 +213,10 @@ def devices(run: History) -> pd.DataFrame:
     """
     ends = run.statuses(run.num_devices, "has not joined")
     rows, attackers = [], run.started.attackers
+    of_clients = {one.device: one.metrics for one in run.clients.values()}
     for device, (totals, joules) in enumerate(zip(run.devices, by_device(run.devices), strict=True)):
         end, reason = ends[device]
+        metrics = of_clients.get(device, totals.metrics)
         x_m, y_m = run.started.positions_m[device]
         rows.append(
             {
@@ -229,7 +232,7 @@ def devices(run: History) -> pd.DataFrame:
                 "num_rounds": totals.num_rounds,
                 "local_steps": nan if totals.local_steps is None else totals.local_steps,
                 "loss": nan if totals.loss is None else totals.loss,
-                **{metric_column(name): totals.metrics.get(name, nan) for name in sorted(run.metrics)},
+                **{metric_column(name): metrics.get(name, nan) for name in sorted(run.metrics)},
                 "air_s": totals.air_s,
                 "joules": joules.total,
                 "joules_compute": joules.compute,
@@ -253,6 +256,25 @@ def devices(run: History) -> pd.DataFrame:
         ]
         table = _joined(table, extra, "policy_")
     return _simulated(run, table, ("air_s", *JOULES))
+
+
+def clients(run: History) -> pd.DataFrame:
+    """Return one row per client with its final metrics; empty unless test samples belong to clients.
+
+    `name` is that of the client's group, or else its number. With `data.clients`, `device` is missing.
+    """
+    scores = client_scores(run)
+    columns = {
+        "client": "int64",
+        "name": "str",
+        "device": "Int64",
+        "num_samples": "int64",
+        "num_test": "int64",
+    }
+    rows = [dict(one) | {"name": one.name or str(one.client)} for one in scores]
+    table = pd.DataFrame(rows, columns=list(columns)).astype(columns)
+    metrics = [{metric_column(name): one.metrics[name] for name in sorted(one.metrics)} for one in scores]
+    return _joined(table, metrics, "test_")
 
 
 def links(run: History) -> pd.DataFrame:

@@ -36,7 +36,7 @@ from coordinator.results.log.value_totals import ValueTotals
 from protocol.errors import RunError
 from protocol.radio.analog_values import ERRORS
 from protocol.wire.class_counts import ROC_AUC, ClassReport
-from protocol.wire.messages.from_device import EpochCount, Report, Score, Scored
+from protocol.wire.messages.from_device import ClientScore, EpochCount, Report, Score, Scored
 
 T = TypeVar("T")
 
@@ -87,6 +87,10 @@ class History(Attendance):
         """Traffic of each device with the coordinator; empty without links between hosts."""
         self.curves: dict[str, ThinnedSeries] = {}
         """Training loss and metrics of the task."""
+        self.clients: dict[int, ClientScore] = {}
+        """The final scores that servers have reported for their clients."""
+        self.pooled: dict[int, dict[str, float]] = {}
+        """Device -> the metrics of its final model, which all have in common, on the test samples of all."""
         self.has_parts = False
         """Whether devices have scored parts of a common test set in some rounds."""
         self.mean_model: MeanEvaluated | None = None
@@ -124,6 +128,9 @@ class History(Attendance):
             case Report():
                 self._add_report(event)
             case Scored():
+                self.clients |= {one.client: one for one in event.clients}
+                if event.pooled:
+                    self.pooled[event.device] = event.pooled
                 totals = self.devices[event.device]
                 totals.metrics, totals.classes = (
                     totals.metrics | event.metrics,
@@ -159,6 +166,9 @@ class History(Attendance):
             case Resumed():
                 self.incarnations.clear()
                 self.pids = list(event.pids)
+                if event.client_names:
+                    own_tests = event.model_dump(include={"num_test", "client_names"})
+                    self._weigh(self.started.model_copy(update=own_tests))
                 if event.edges:
                     self._started = self.started.model_copy(update={"edges": event.edges})
             case Joined():
@@ -193,9 +203,13 @@ class History(Attendance):
 
     def _add_data(self, event: Joined | DataChanged) -> None:
         self.data_warnings += [line for line in event.warnings if line not in self.data_warnings]
-        self._started = _with_entries(
-            self.started, event.device, num_samples=event.num_samples, num_test=event.num_test
+        self._weigh(
+            _with_entries(self.started, event.device, num_samples=event.num_samples, num_test=event.num_test)
         )
+
+    def _weigh(self, started: Started) -> None:
+        """Continue with other numbers of test samples."""
+        self._started = started
         for name in self.curves.keys() - {LOSS}:
             self.curves[name].weights = self._started.num_test
 
@@ -404,7 +418,8 @@ class History(Attendance):
             {device: values[device] for device in stayed if device in values}
             for _, values in sorted(by_round.items())
         ]
-        # A site whose test set has one class never reports a ROC AUC.
+        # A site whose test set has one class never reports a ROC AUC, and a client without one no score.
+        is_optional |= bool(self.started.client_names) and 0 in self.started.num_test
         awaited = set[int]().union(*rounds) if is_optional else stayed
         complete = [values for values in rounds if len(values) == len(awaited)]
         of_stayed = (complete or [values for values in rounds if values] or [{}])[-1]

@@ -58,6 +58,8 @@ class Started(Message):
     """The clients for which the devices stand in (`data.clients`); 0 if each is its own."""
     num_test: tuple[int, ...] = ()
     """Test samples of each device if they differ in number; they weight its metrics in means."""
+    client_names: tuple[str, ...] = ()
+    """The name of each device's group, if any; empty unless devices score test samples of their own."""
     absent: tuple[NonNegativeInt, ...] = ()
     """Devices that have not joined yet; they have the process id 0, no address and no samples."""
     data_notes: tuple[str, ...] = ()
@@ -151,6 +153,9 @@ class Resumed(Message):
     """Devices without which the run continues, until they join."""
     processors: tuple[str, ...] = ()
     """Where the model of each device is from now on; empty in logs before format 10."""
+    num_test: tuple[int, ...] = ()
+    client_names: tuple[str, ...] = ()
+    """As in `Started`, for a run that began before devices scored their own samples."""
     edges: tuple[Edge, ...] = ()
     """If more rounds have changed the links of a changing graph: they replace those of `Started`."""
 

@@ -111,7 +111,9 @@ class Replay:
         first = {device: processes[0].header for device, processes in self._processes.items()}
         present = {d: first[d] for d in first if next(self._steps(d)).round == self._first_round}
         own = {d: "".join(header.started.processors) for d, header in first.items()}  # a site knows no others
-        return first[min(present)].started.model_copy(
+        started = first[min(present)].started
+        num_test = tuple(present[d].num_test if d in present else 0 for d in devices)
+        return started.model_copy(
             update={
                 "processors": tuple(own.get(d, "") for d in devices) if any(own.values()) else (),
                 "uses_gpus": uses_gpus(own.values()),
@@ -120,9 +122,7 @@ class Replay:
                 "num_samples": tuple(
                     present[d].started.num_samples[d] if d in present else 0 for d in devices
                 ),
-                "num_test": as_weights(
-                    tuple(present[d].num_test if d in present else 0 for d in devices), self._experiment
-                ),
+                "num_test": num_test if started.client_names else as_weights(num_test, self._experiment),
                 "absent": tuple(d for d in devices if d not in present),
                 "startup_wall_s": max(header.started.startup_wall_s for header in present.values()),
             }

@@ -111,14 +111,18 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     score: Score = Score()
     """The metric of the task that tables and curves show."""
     score_mean: float | None
-    """Score on the test set, mean over the surviving devices, at the last evaluation."""
+    """Score at the last evaluation, mean over the surviving devices. If test samples belong to clients, it is
+    the mean over all clients, weighted by these samples."""
     score_worst: float | None
-    """Score of the worst surviving device; None if the run was stopped while devices scored only parts."""
+    """Score of the worst of them; None if the run was stopped while devices scored only parts."""
+    score_p10: float | None = None
+    """Tenth percentile of their scores, counted from the worst; None before release 0.11."""
     scored_model: str = ""
     """The model that scripts have logged the score for, if it is not the saved one."""
     metrics_mean: dict[str, float] = {}
     """All metrics of the task, mean over the surviving devices, at the last evaluation. With a test set on
-    each device, `balanced_accuracy` and `macro_f1` are those of the pooled predictions."""
+    each device, `balanced_accuracy` and `macro_f1` are those of the pooled predictions. So are all metrics
+    of a common model on common data."""
     majority_accuracy: float | None = None
     """Of a classification: accuracy of always predicting the most frequent class of the test samples."""
     roc_auc_mean: float | None = None
@@ -130,7 +134,7 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     num_test_per_device: tuple[int, ...] = ()
     """With `rounds = 0`: the test samples of each device."""
     has_local_tests: bool = False
-    """Whether each device has a data file, and is tested only on samples of its own."""
+    """Whether each client is tested only on samples of its own."""
     best_round: int | None = None
     """With validation: the round of the final models, counted from 1; of isolated devices, the latest."""
     final_rounds: int = 0

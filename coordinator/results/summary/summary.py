@@ -83,10 +83,8 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
     if experiment.is_evaluation and "rmse" in metrics:  # of all test rows together
         squares = {device: rmse * rmse for device, rmse in metrics["rmse"].items()}
         means["rmse"] = sqrt(mean_over_devices(squares, run.started.num_test))
-    scores = list(metrics.get(score.name, {}).values())
-    mean, worst = (means[score.name], score.worst(scores)) if scores else (None, None)
-    if any(one.is_part for one in run.last_classes().values()):
-        worst = None
+    mean, worst, p10 = _scores(run, means.get(score.name))
+    pooled = next((run.pooled[device] for device in run.stayed if device in run.pooled), {})
     aucs = {device: auc for device, auc in metrics.get(ROC_AUC, {}).items() if isfinite(auc)}
     round_wall_s = run.round_wall_s.values
     links = run.links.values()
@@ -139,14 +137,15 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         score=score,
         score_mean=mean,
         score_worst=worst,
+        score_p10=p10,
         scored_model=_scored_model(run),
-        metrics_mean=with_pooled(means, run.last_classes().values()),
+        metrics_mean=with_pooled(means, run.last_classes().values()) | pooled,
         majority_accuracy=majority_baseline(run),
-        roc_auc_mean=mean_over_devices(aucs, run.started.num_test) if aucs else None,
+        roc_auc_mean=pooled.get(ROC_AUC, mean_over_devices(aucs, run.started.num_test) if aucs else None),
         roc_auc_per_device=tuple(map(aucs.get, range(run.num_devices))) if aucs else (),
         metrics_per_device=tuple(one.metrics for one in run.devices) if experiment.is_evaluation else (),
         num_test_per_device=run.started.num_test if experiment.is_evaluation else (),
-        has_local_tests=experiment.data.has_own_test_files,
+        has_local_tests=experiment.data.has_own_test_files or bool(run.clients or run.started.client_names),
         best_round=max((one.best_round for one in run.validated.values()), default=None),
         final_rounds=max((one.final_rounds for one in run.validated.values()), default=0),
         verdicts=verdicts,
@@ -189,6 +188,19 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         pids=run.started.pids,
         devices_per_process=run.started.devices_per_process,
     )
+
+
+def _scores(run: History, of_devices: float | None) -> tuple[float | None, float | None, float | None]:
+    """Return the mean score, the worst one, and the bound of the worst tenth; of_devices: their mean."""
+    score, mean = run.started.score, of_devices
+    values = list(run.last_values(score.name).values())
+    if clients := [one for one in run.clients.values() if score.name in one.metrics]:
+        values = [one.metrics[score.name] for one in clients]
+        mean = fmean(values, [one.num_test for one in clients])
+    if not values or any(one.is_part for one in run.last_classes().values()):
+        return mean, None, None
+    with np.errstate(invalid="ignore"):  # of a diverged model
+        return mean, score.worst(values), float(np.percentile(values, 10 if score.higher_is_better else 90))
 
 
 def _scored_model(run: History) -> str:

@@ -287,9 +287,12 @@ def _rounds(summary: SummaryFields) -> str:
 
 
 def _task_rows(summary: SummaryFields) -> Rows:
+    tenth = f"test {summary.score.name}, {10 if summary.score.higher_is_better else 90}th percentile"
+    holder = "client" if summary.clients and summary.has_local_tests else "device"
     return {
         f"test {summary.score.name}, mean": lambda s: or_dash(s.score_mean, ".4f"),
-        f"test {summary.score.name}, worst device": lambda s: or_dash(s.score_worst, ".4f"),
+        **({tenth: lambda s: or_dash(s.score_p10, ".4f")} if summary.has_local_tests else {}),
+        f"test {summary.score.name}, worst {holder}": lambda s: or_dash(s.score_worst, ".4f"),
         **(
             {f"test {summary.score.name}, averaged model": lambda s: or_dash(s.mean_model_score, ".4f")}
             if summary.mean_model_metrics

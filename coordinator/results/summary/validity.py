@@ -55,7 +55,8 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
 def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = True) -> tuple[str, ...]:
     """Return what only the rounds have shown to be wrong with a run that is valid."""
     if experiment.is_evaluation:
-        unscored = [device for device, one in enumerate(run.devices) if not one.metrics]
+        untested = {device for device, rows in enumerate(run.started.num_test) if not rows} - run.missing
+        unscored = [k for k, one in enumerate(run.devices) if not (one.metrics or k in untested)]
         line = "no scores of {}: absent, refused, lost or stopped, or withheld by a site policy"
         return (line.format(name_devices(unscored)),) if unscored else ()
     return (
@@ -81,11 +82,12 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
 
 def _unscored_sites(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Warn if the scores lack the test sets of clients that have not received the server's last model."""
-    has_own_tests = experiment.data.has_own_test_files
+    has_own_tests = experiment.data.has_own_test_files or run.started.client_names
     if experiment.aggregation.final_average or not (has_own_tests and has_stale_clients(experiment)):
         return ()
     num_scored = len(run.last_values(run.started.score.name))
-    num_sites = len(run.honest(run.survivors))
+    num_test = run.started.num_test
+    num_sites = sum(not num_test or num_test[device] > 0 for device in run.honest(run.survivors))
     if not 0 < num_scored < num_sites:
         return ()
     return (

@@ -62,9 +62,10 @@ def export(
 ) -> None:
     """Export results as CSV or Parquet tables, or export a trained model.
 
-    Writes three tables: `rounds` (one row per device and round), `devices` (one row per device) and `links`
-    (one row per direction of a link). Each begins with the run ID, the swept settings, and other settings
-    that differ between the runs. Earlier exports are replaced, but no other files.
+    Writes the tables `rounds` (one row per device and round), `devices` (one row per device), `links` (one
+    row per direction of a link) and, if test rows belong to clients, `clients` (one row per client). Each
+    begins with the run ID, the swept settings, and other settings that differ between the runs. Earlier
+    exports are replaced, but no other files.
 
     Example: hearsay export runs/power --format parquet
     """

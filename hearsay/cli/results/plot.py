@@ -23,8 +23,8 @@ Metric = Annotated[
         help="The quantity to show, as a mean over devices: a metric of the task, `loss` (local training "
         "loss), `consensus`, or another column of the exported `rounds` table (default: the score of the "
         "task). If a run evaluates the averaged model, its metrics are shown instead, except with "
-        "`score_mean`. Tables, and plots over a setting, also take the totals `air_s`, `joules`, "
-        "`joules_compute`, `joules_tx`, `joules_rx`, `joules_idle` and `joules_extra`.",
+        "`score_mean`. Tables, and plots over a setting, also take `score_worst`, `score_p10` and the totals "
+        "`air_s`, `joules`, `joules_compute`, `joules_tx`, `joules_rx`, `joules_idle` and `joules_extra`.",
     ),
 ]
 Labels = Annotated[

@@ -39,7 +39,17 @@ X_COLUMNS = ("round", "air_s", "joules", "bytes", "tx_bytes", "wall_s")
 BANDS = ("seed", "std", "device")
 CONSENSUS = "consensus_distance"
 SINR = "sinr_db"
-TOTALS = ("air_s", "joules", "joules_compute", "joules_tx", "joules_rx", "joules_idle", "joules_extra")
+TAILS = ("score_worst", "score_p10")
+TOTALS = (
+    "air_s",
+    "joules",
+    "joules_compute",
+    "joules_tx",
+    "joules_rx",
+    "joules_idle",
+    "joules_extra",
+    *TAILS,
+)
 """Fields of the summary that `--y` takes."""
 _OF_EACH_ROUND = (SINR, "tx_bytes", "extra_s", "extra_j")
 _AT_END = "values at the end of each run"
@@ -127,7 +137,7 @@ def read_curves(
             score = log.started.score
             y = y or frames.metric_column(score.name)
             if not score.higher_is_better:
-                errors |= {frames.metric_column(score.name), MEAN_MODEL + score.name}
+                errors |= {frames.metric_column(score.name), MEAN_MODEL + score.name, *TAILS}
             shown = y if of_devices else _progress_column(log, y)
             columns.add(shown)
             if y in map(frames.metric_column, (score.name, *log.metrics)) or y.startswith(MEAN_MODEL):
@@ -139,7 +149,7 @@ def read_curves(
             stored = _stored_results(run.summary).get(shown)
             if y in TOTALS and (y in X_COLUMNS or y not in frames.rounds(log)):  # unless a component logs it
                 trace = _total(run, x, y, band)
-                result = "totals of each run"
+                result = _AT_END if y in TAILS else "totals of each run"
             elif x in X_COLUMNS:
                 trace = _trace(log, x, shown)
                 in_table, kind = _result(log, 0, shown, stored)
@@ -208,9 +218,8 @@ def _total(run: StudyRun, x: str, y: str, band: str) -> Trace:
         )
     total = getattr(run.summary, y, None)
     if total is None:
-        raise BadInput(
-            f"--y {y}: {run.folder} has no such total; name runs that have ended, with simulated time"
-        )
+        needed = "finished with release 0.11 or later" if y in TAILS else "ended, with simulated time"
+        raise BadInput(f"--y {y}: {run.folder} has no such total; name runs that have {needed}")
     return Trace(np.array([float(run.value(x) or 0)]), np.full((3, 1), total))
 
 

@@ -1,4 +1,4 @@
-"""Writes the tables of runs and sweeps to files: `rounds`, `devices` and `links`."""
+"""Writes the tables of runs and sweeps to files: `rounds`, `devices`, `links` and `clients`."""
 
 import os
 from collections.abc import Sequence
@@ -19,6 +19,7 @@ _OWN_COLUMNS = {
     "rounds": {"run", "device", "round", "local_steps", "air_s", "bytes_sent"},
     "devices": {"run", "device", "num_samples", "num_rounds", "air_s"},
     "links": {"run", "sender", "receiver", "packets_sent", "frames_missing"},
+    "clients": {"run", "client", "device", "num_samples", "num_test"},
 }
 """The columns by which an earlier export differs from a user's file of the same name."""
 
@@ -35,13 +36,14 @@ def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[P
     if out is None and len(folders) > 1:
         raise BadInput("--out: is needed with several folders, as in --out tables")
     out, frames = out or folders[0], read_frames(folders)
-    files = [out / f"{name}.{form}" for name in vars(frames)]
+    tables = {name: frame for name, frame in vars(frames).items() if name != "clients" or len(frame)}
+    files = [out / f"{name}.{form}" for name in tables]
     for file in files:
         if os.path.lexists(file) and not _is_export(file):
             raise BadInput(f"{file}: exists and is not an earlier export; name another folder with --out")
     try:
         out.mkdir(parents=True, exist_ok=True)
-        for file, frame in zip(files, vars(frames).values(), strict=True):
+        for file, frame in zip(files, tables.values(), strict=True):
             with atomic_file(file) as draft:
                 if form == "csv":
                     as_cells(frame).to_csv(draft, index=False)

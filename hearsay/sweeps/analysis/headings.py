@@ -21,6 +21,8 @@ LABELS = {
     "joules_rx": "Receive energy of all devices (J)",
     "joules_idle": "Idle energy of all devices (J)",
     "joules_extra": "Extra energy of all devices (J)",
+    "score_worst": "Score of the worst client",
+    "score_p10": "Tenth percentile of the clients' scores",
     "battery_joules": "Battery charge (J)",
     "harvested_joules": "Harvested energy (J)",
     "loss": "Local training loss",

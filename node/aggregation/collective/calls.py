@@ -1,6 +1,7 @@
 """Collective calls. A first reduction shows who has called what; an exact average adds one per bucket."""
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cached_property
@@ -85,26 +86,53 @@ class Collective:
         reducer.move_to(Position(reducer.position.round, reducer.position.call + 1))
         return Meeting(callers, total / max(count, 1), averages, result.cut)
 
-    def _average_(self, met: Notice) -> float:
-        """Replace x by the mean of all finite models; return the simulated time of all transfers [s]."""
-        experiment, me, x, result = self.experiment, self.device, self.x.detach(), met
-        layout = Layout("float32", len(x), experiment.codec.packet_bytes, experiment.radio.kind == "digital")
+    def hand_out_(self, rounds_done: int) -> bool:
+        """Give all clients the model of their server, at no simulated cost; return whether it has arrived."""
+        reducer = self.reducer
+        if reducer.joined_round == rounds_done:  # it has just got that model, and the others have gone on
+            return True
+        reducer.move_to(max(reducer.position, Position(rounds_done)))
+        met = reducer.reduce(_pack(0.0), _add_numbers)
+        if isinstance(met, dict):
+            return False
+        result = self._mix_(met, lambda _: None)
+        self._continue(met.position._replace(stage=2), result.cut, _pack(0.0), _add_numbers)
+        reducer.move_to(Position(met.position.round, met.position.call + 1))
+        return len(self._model_in(result)) > 0
+
+    def _mix_(self, met: Notice, on_bucket: Callable[[Notice], None]) -> Notice:
+        """Replace x by the mean of all finite models; return the result for the last bucket."""
+        me, x, result = self.device, self.x.detach(), met
         counts = self.weight and (is_finite(x) or all(one.isfinite().all() for (one,) in in_pieces(x)))
         had_company = self.reducer.source is not None or self.reducer.place(me, met.cut).links
-        is_alone, num_senders = False, experiment.aggregation.num_servers or experiment.devices
-        for number, bucket in enumerate(layout.buckets(self._bucket_bytes)):
+        is_alone = False
+        for number, bucket in enumerate(self._layout.buckets(self._bucket_bytes)):
             own, position = x[bucket.values], met.position._replace(stage=1, bucket=number)
             share = _weighted(self.weight, own.clone()) if counts else _weighted(0.0, None)
             result = self._continue(position, result.cut, share, self._add_models, asks_again=not is_alone)
             if len(mean := self._model_in(result)):
                 own.copy_(mean)
-            self._note_sources(result, num_senders)
+            on_bucket(result)
             is_alone = self.reducer.source is None and not self._place_in(result).links
         if is_alone and had_company and result.position.bucket:
             warn(
                 "this device lost all others during an exact average, and kept its own values for the rest "
                 "of the model; if they still run, check its link, or raise runtime.liveness_wall_s"
             )
+        return result
+
+    @property
+    def _layout(self) -> Layout:
+        experiment = self.experiment
+        return Layout(
+            "float32", len(self.x), experiment.codec.packet_bytes, experiment.radio.kind == "digital"
+        )
+
+    def _average_(self, met: Notice) -> float:
+        """Replace x by the mean of all finite models; return the simulated time of all transfers [s]."""
+        me, layout = self.device, self._layout
+        num_senders = self.experiment.aggregation.num_servers or self.experiment.devices
+        result = self._mix_(met, lambda result: self._note_sources(result, num_senders))
         place = self._place_in(result)
         sending_s = 0.0
         for neighbour in place.links:

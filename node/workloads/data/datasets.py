@@ -8,7 +8,7 @@ from functools import cache, partial
 from math import prod
 from pathlib import Path
 from threading import Lock
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import numpy as np
 import torch
@@ -16,7 +16,7 @@ import torch
 from node.host.array_cache import cached_text
 from node.host.turns import current_turn, once
 from node.learning.inputs import Inputs
-from node.learning.source import ClientSamples, InMemory, OnDemand, SampleSource, Share
+from node.learning.source import ClientSamples, InMemory, OnDemand, Owners, SampleSource, Share
 from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
 from node.workloads.data.held_out_groups import held_out_groups
 from node.workloads.data.image_reader import ImageUse, decoded, with_pixel_encoding
@@ -31,7 +31,7 @@ from node.workloads.data.kinds.table import find_table
 from node.workloads.data.labels import class_sizes, label_encoder, label_moments
 from node.workloads.data.reader import Array, Found, Reader, fingerprint
 from node.workloads.data.recipe_split import for_earlier_model, plain_splits, unfit_warning
-from node.workloads.data.scored_rows import stratified_parts
+from node.workloads.data.scored_rows import owned_rows, stratified_parts
 from node.workloads.data.shared_source import SharedSamples, SharedSource
 from node.workloads.data.sharing import sharing_warnings
 from node.workloads.data.split import (
@@ -78,9 +78,19 @@ from protocol.stored.fixed_schema import as_declared, fixed_schema
 
 _opening = Lock()
 """Threads of one process open the same data once."""
-_Prepared: TypeAlias = tuple[Reader, Callable[[], SampleSource], list[Indices], tuple[str, ...]]
-"""What all devices with the same data share: the encoded training samples, a function that returns the test
-set, the indices of each device's training samples, and the warning of a partition that was drawn again."""
+
+
+class _Prepared(NamedTuple):
+    """What all devices with the same data share."""
+
+    samples: Reader
+    """The encoded training samples."""
+    test: Callable[[], SampleSource]
+    test_rows: Indices
+    parts: list[Indices]
+    """The indices of each device's training samples."""
+    owners: Owners | None
+    warnings: tuple[str, ...]
 
 
 @dataclass(frozen=True, eq=False)
@@ -106,7 +116,7 @@ class DeviceData:
         experiment, training = self.experiment, learners(self.experiment)
         prepare = DeviceData._prepare
         prepared = prepare(self, schema) if self.summary.is_local else once(prepare, self, schema)
-        samples, test, parts, of_partition = prepared
+        samples, test, test_rows, parts, owners, of_partition = prepared
         warnings = list(of_partition)
         mine = self.rows.train
         if not self.summary.is_local:
@@ -116,9 +126,8 @@ class DeviceData:
         scaling = schema.label_scaling if experiment.scales_labels else ()
         validation_groups = test_groups = None
         if experiment.has_verdict:
-            validation_groups, test_groups = held_out_groups(
-                self.found, mine, mine[is_held_out], self.rows.test
-            )
+            own_test = test_rows[owners.rows[self.device]] if owners else test_rows
+            validation_groups, test_groups = held_out_groups(self.found, mine, mine[is_held_out], own_test)
 
         def read(part: Indices) -> SampleSource:
             return self._source(samples, self.rows.train[part], schema)
@@ -139,7 +148,8 @@ class DeviceData:
             if experiment.has_final_rounds
             else None,
             clients=ClientSamples(parts[training.start :], read) if experiment.data.clients else None,
-            test_part=self._test_part(schema),
+            owners=owners,
+            test_part=None if owners else self._test_part(schema),
             warnings=tuple(warnings),
         )
 
@@ -213,14 +223,18 @@ class DeviceData:
         parts = self.parts(schema, warnings.append)
         samples = found.samples.encoded(schema.columns)
         reader = samples if found.test is None else found.test.encoded(schema.columns)
-        test = partial(self._source, reader, self.rows.test, schema)
+        owners, rows = owned_rows(found, self.rows, parts, self.experiment.data) or (None, self.rows.test)
+        if num_left_out := len(self.rows.test) - len(rows):
+            warnings.append(
+                f"the scores leave out {num_left_out:,} of {len(self.rows.test):,} test rows, whose groups "
+                "belong to no client"
+            )
+        test: Callable[[], SampleSource] = partial(self._source, reader, rows, schema)
         if decoded(reader, schema.pixels).is_lazy:
-            kept = self._kept_in_memory(test())
-            return samples, lambda: kept, parts, tuple(warnings)
-        if current_turn() and not self.summary.is_local:
-            shared = partial(SharedSource, SharedSamples(test, len(self.rows.test)))
-            return samples, shared, parts, tuple(warnings)
-        return samples, test, parts, tuple(warnings)
+            test = partial(replace, self._kept_in_memory(test()))
+        elif current_turn() and not self.summary.is_local:
+            test = partial(SharedSource, SharedSamples(test, len(rows)))
+        return _Prepared(samples, test, rows, parts, owners, tuple(warnings))
 
     def _kept_in_memory(self, test: SampleSource) -> OnDemand:
         """Return a lazy test set that keeps its batches; all devices use a quarter of the free memory."""

@@ -1,11 +1,19 @@
 """Which rows of a common test set a device scores."""
 # See docs/decisions/0470-who-scores-which-test-rows.md
 
+from collections.abc import Sequence
+
 import numpy as np
 
+from node.learning.source import Owners
+from node.workloads.data.reader import Found
+from node.workloads.data.split import Split
 from protocol.data.labels import IGNORED
+from protocol.data.spelling import value_key
+from protocol.experiment.sections.learning import Data
 from protocol.partition import Indices, Labels
 from protocol.random_streams import Purpose, stream
+from protocol.wire.messages.from_device import MAX_NAME_CHARACTERS
 
 MIN_PART_ROWS = 500
 MIN_CLASS_ROWS = 10
@@ -21,3 +29,35 @@ def stratified_parts(classes: Labels, max_parts: int, seed: int) -> list[Indices
     order = stream(seed, Purpose.EVALUATED_DEVICES, a=1).permutation(len(classes))
     order = order[np.argsort(classes[order], kind="stable")]
     return [np.sort(order[part::num_parts]) for part in range(num_parts)]
+
+
+def owned_rows(
+    found: Found, rows: Split, parts: Sequence[Indices], data: Data
+) -> tuple[Owners, Indices] | None:
+    """Return the clients that own the groups of test rows, and these rows; None if most have no owner.
+
+    parts: the indices of each client among `rows.train`.
+    """
+    of_test = found.groups if found.test is None else found.test_groups
+    are_clients = data.is_users and data.kind != "problems"  # whose groups are topics that all should learn
+    if data.partition != "groups" or not are_clients or found.groups is None or of_test is None:
+        return None
+    groups = [np.unique(found.groups[rows.train[part]]).tolist() for part in parts]
+    exact = {name: part for part, names in enumerate(groups) for name in names}
+    alike = {value_key(name, match_case=data.match_case): part for name, part in exact.items()}
+    names, places = np.unique(of_test[rows.test], return_inverse=True)
+    owners = np.array(
+        [
+            exact.get(name, alike.get(value_key(name, match_case=data.match_case), -1))
+            for name in names.tolist()
+        ]
+    )[places]
+    is_owned = owners >= 0
+    if 2 * is_owned.sum() < len(owners):
+        return None
+    ends = np.bincount(owners[is_owned], minlength=len(parts)).cumsum()
+    return Owners(
+        names=[str(own[0])[:MAX_NAME_CHARACTERS] if len(own) == 1 else "" for own in groups],
+        num_train=[len(part) for part in parts],
+        rows=np.split(np.argsort(owners[is_owned], kind="stable"), ends[:-1]),
+    ), rows.test[is_owned]

@@ -132,6 +132,10 @@ def usual_width(head: Sequence[Row]) -> int:
     return max(widths, key=lambda width: (widths[width] > 1, widths[width] * width), default=0)
 
 
+class OnlyHeader(BadInput):
+    """A table has a header, but no rows."""
+
+
 def find_layout(head: Sequence[Row], source: str, data: Data, expected: Sequence[str]) -> Layout:
     """Return the layout that the first rows show; expected: names by which the header is known."""
     if not head:
@@ -140,7 +144,7 @@ def find_layout(head: Sequence[Row], source: str, data: Data, expected: Sequence
     start, has_header = _start(head, data, expected)
     body = head[start + has_header :]
     if not body:
-        raise BadInput(f"{source}: has no rows below the header in line {head[start].line}; add samples")
+        raise OnlyHeader(f"{source}: has no rows below the header in line {head[start].line}; add samples")
     width = usual_width(body)
     usual = [row.cells for row in body if len(row.cells) == width]
     ends_blank = not any(cells[-1].strip() for cells in usual)

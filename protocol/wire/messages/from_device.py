@@ -31,6 +31,7 @@ HEADER_READ = b'{"kind":"header_read",'
 MAX_SUMMARY_PIECES = 128
 MAX_TENSORS = 2048
 MAX_TENSOR_CHARACTERS = 120
+MAX_NAME_CHARACTERS = 200
 SKETCH_SIZE = 256
 """Length of the sketch of a gradient."""
 CONSENSUS_SAMPLE = 4096
@@ -48,6 +49,8 @@ Warnings: TypeAlias = Annotated[
     tuple[Annotated[str, Field(max_length=MAX_WARNING_CHARACTERS)], ...], Field(max_length=MAX_WARNINGS)
 ]
 """The warnings of a device since its previous report."""
+ClientName: TypeAlias = Annotated[str, Field(max_length=MAX_NAME_CHARACTERS)]
+"""The name of a client's group; empty if it has none, or several."""
 
 
 class Hello(Message):
@@ -156,6 +159,8 @@ class Ready(Message):
     update_weight: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 1.0
     """The factor by which the built-in trainer scales its updates, for `training.device_weights`."""
     num_test: NonNegativeInt = 0
+    has_own_test: bool = False
+    client_name: ClientName = ""
     fingerprint: str = ""
     """Hash of the data that the device has read."""
     score: Score
@@ -361,11 +366,27 @@ class Report(Message):
         return not self.finite or not all(isfinite(loss) for loss in losses if loss is not None)
 
 
+class ClientScore(Message):
+    """The final metrics of a client on its own test samples; empty if it has none."""
+
+    client: NonNegativeInt
+    """Its number among `data.clients`, or else that of its device."""
+    name: ClientName
+    device: NonNegativeInt | None
+    num_samples: NonNegativeInt
+    num_test: NonNegativeInt
+    metrics: dict[str, float]
+
+
 class Scored(Evaluation):
-    """Device: its final scores, if it has not known in its last round that no other would follow."""
+    """Device: final scores that are in no report. It has its own if it has ended without notice."""
 
     kind: Literal["scored"] = "scored"
     device: NonNegativeInt
+    clients: tuple[ClientScore, ...] = ()
+    """The scores of a server's model for some of its clients."""
+    pooled: dict[str, float] = Field(default_factory=dict)
+    """The metrics of a common model on the test samples of all devices together."""
 
 
 class Routes(Message):

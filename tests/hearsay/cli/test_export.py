@@ -46,7 +46,7 @@ def test_export_of_sweep_and_run(shell, small, whole_run, tmp_path):
 
 def test_column_of_words_and_numbers(tmp_path, monkeypatch):
     table = pd.DataFrame({"training.local_steps": [5, "adaptive"], "device": [0, 0]})
-    monkeypatch.setattr(export, "read_frames", lambda _: Frames(table, table, table))
+    monkeypatch.setattr(export, "read_frames", lambda _: Frames(table, table, table, table))
     file = write_tables([tmp_path], "parquet", None)[0]
     assert pd.read_parquet(file)["training.local_steps"].tolist() == ["5", "adaptive"]
 

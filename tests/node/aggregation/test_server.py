@@ -167,7 +167,8 @@ def test_the_score_is_that_of_the_global_model(local):
     run = rehearse(experiment)
     for round_ in range(3):
         evaluating = {device for device, reports in run.reports.items() if reports[round_].metrics}
-        assert evaluating == {0, *(chosen(experiment, round_ + 1) if local else ())}
+        with_model = chosen(experiment, round_ + 1) if round_ < 2 else range(4)
+        assert evaluating == {0, *(with_model if local else ())}
     idle = [(d, k) for d in (1, 2, 3) for k in range(3) if d not in chosen(experiment, k)]
     sent = {(d, h.round): h for d in (1, 2, 3) for _, h, _ in run.said[d] if h.kind is Kind.PARAMETERS}
     assert idle == [key for key, header in sent.items() if header.flags & FLAG_VOID]

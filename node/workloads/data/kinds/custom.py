@@ -3,6 +3,7 @@
 import inspect
 from collections.abc import Iterator, Mapping, Sized
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from operator import length_hint
 
@@ -105,6 +106,9 @@ def find_custom(
     where, parameter = f"data.kind = {short(data.kind)}", _device_parameter(data)
     is_per_client = data.clients and takes_device(data, seed)
     dataset = _of_all_clients(data, seed, where) if is_per_client else call_custom(data, seed, device)
+    has_no_test_rows = device is not None and length_hint(dataset.test_x, 1) == 0
+    if has_no_test_rows:
+        dataset = replace(dataset, test_x=None, test_y=None, test_groups=None)
     read = _problems if has_problems else partial(_reader, of_texts=of_texts)
     images, has_images = _image_readers(dataset, where, image_use) if image_use else ([], False)
     samples = images[0] if images else read(dataset.x, dataset.y, dataset.collate, where)
@@ -120,6 +124,7 @@ def find_custom(
     return Found(
         samples,
         test,
+        is_test=np.zeros(len(samples), np.bool_) if has_no_test_rows else None,
         groups=_groups(dataset.groups, len(samples), where),
         test_groups=_groups(dataset.test_groups, len(test or ()), f"{where}: test set"),
         has_images=has_images,

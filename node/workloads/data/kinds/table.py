@@ -1,5 +1,6 @@
 """Data in a table, whose columns become features once all devices have agreed on them."""
 
+import numpy as np
 import torch
 
 from node.workloads.data.arrays import ArrayReader
@@ -7,10 +8,12 @@ from node.workloads.data.labels import as_labels, count_labels, label_offsets, m
 from node.workloads.data.reader import Array, Found, RawSamples, Reader, Scan
 from node.workloads.encoders.reader import encode_table
 from node.workloads.pretrained.texts import TextReader
+from node.workloads.tables.layout import OnlyHeader
 from node.workloads.tables.table import Table, read_table
 from protocol.data.columns import Column, ColumnCounts
 from protocol.data.labels import LabelKind
 from protocol.data.schema import SampleForm
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.sections.learning import Data, Model
 from protocol.partition import Indices
 
@@ -35,11 +38,18 @@ def find_table(
 
     numeric = wanted in ("numbers", "multilabel")
     table = read_table(file, data, numeric_labels=numeric, as_texts=bool(of_texts))
-    test = read_table(test_file, data, numeric_labels=numeric, as_texts=bool(of_texts)) if test_file else None
+    test, is_test = None, table.is_test
+    try:
+        if test_file:
+            test = read_table(test_file, data, numeric_labels=numeric, as_texts=bool(of_texts))
+    except OnlyHeader:
+        if not is_per_device(data.test_file):
+            raise
+        is_test = np.zeros(len(table.labels), np.bool_)  # the device has no score
     return Found(
         reader(table),
         None if test is None else reader(test),
-        is_test=table.is_test,
+        is_test=is_test,
         groups=table.groups,
         test_groups=None if test is None else test.groups,
         times=table.times,

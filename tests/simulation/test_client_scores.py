@@ -1,0 +1,36 @@
+"""A real site is one client, whatever groups its data have."""
+
+import pandas as pd
+import pytest
+
+import hearsay
+from tests.simulation.consecutive import run_sites
+from tests.support.sites import write_sites
+
+pytestmark = pytest.mark.long
+
+SAMPLED = ("method=fedavg", "aggregation.participation=0.3", "rounds=2")
+
+
+@pytest.mark.parametrize(("settings", "num_scored"), [(("method=dpsgd", "rounds=2"), 3), (SAMPLED, 0)])
+def test_no_name_or_score_of_a_group_leaves(tmp_path, settings, num_scored):
+    file = write_sites(tmp_path)
+    table = pd.read_csv(tmp_path / "site-0.csv")
+    table["farm"] = [f"farm-of-{('ann', 'bob', 'cy')[row % 3]}" for row in range(len(table))]
+    table.to_csv(tmp_path / "farms.csv", index=False)
+    grouped = (f"data.file={tmp_path}/farms.csv", "data.group=farm", "data.partition=groups")
+    assert run_sites(file, "run", *grouped, *settings).score_mean is not None
+    assert "farm-of" not in (tmp_path / "run" / "events.jsonl").read_text()
+    assert hearsay.load(tmp_path / "run").clients["name"].tolist() == ["0", "1", "2"][:num_scored]
+
+
+def test_sites_get_the_last_model_and_decide_about_their_scores(tmp_path):
+    file = write_sites(tmp_path)
+    for device, size in enumerate([30, 4, 0]):
+        pd.read_csv(tmp_path / "site-0.csv")[:size].to_csv(tmp_path / f"test-{device}.csv", index=False)
+    run_sites(file, "run", *SAMPLED, f"data.test_file={tmp_path}/test-{{device}}.csv")
+    clients = hearsay.load(tmp_path / "run").clients
+    assert clients["num_test"].tolist() == [30, 4, 0]
+    assert clients["accuracy"].notna().tolist() == [True, False, False]
+    models = [hearsay.load(tmp_path / f"model-{device}").model().state_dict() for device in range(3)]
+    assert all(one[name].equal(models[0][name]) for one in models for name in one)
