@@ -9,17 +9,22 @@ rows are updates, and its own row of zeros leaves the model unchanged.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import combinations
 from math import inf, isfinite, nan, sqrt
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import numpy as np
 import torch
+
+from protocol.arrays import Floats
 
 Rule: TypeAlias = Callable[[torch.Tensor, Sequence[float], int, bool], torch.Tensor]
 
 BLOCK_VALUES = 2**16
 """Values of each vector that are sorted at once; sorting all would take three times their memory."""
+PRODUCT_VALUES = 2**12
+"""Values of each vector in one matrix product, few enough to stay in a processor's cache."""
+CANCELLATION = 1e-6
+"""A distance is computed directly if it is below this share of the sums whose difference it is."""
 
 
 def trimmed_mean(
@@ -45,9 +50,7 @@ def krum(vectors: torch.Tensor, weights: Sequence[float], f: int, own_votes: boo
     rows = [*[0] * own_votes, *_by_distance(vectors)]
     if len(rows) < 2 * f + 3:
         return vectors[0]
-    squares = np.full((len(rows), len(rows)), inf)
-    for a, b in combinations(range(len(rows)), 2):
-        squares[a, b] = squares[b, a] = squared_distance(vectors[rows[a]], vectors[rows[b]])
+    squares = _squared_distances(vectors)[np.ix_(rows, rows)]
     scores = np.sort(squares)[:, : len(rows) - f - 2].sum(1)
     chosen = vectors[rows[int(scores.argmin())]]
     return torch.where(chosen.isfinite(), chosen, vectors[0])
@@ -93,10 +96,28 @@ RULES: Mapping[str, Rule] = {
 def squared_distance(a: torch.Tensor, b: torch.Tensor) -> float:
     """Return ||a - b||^2 from the coordinates that both have, scaled up to all; inf if there are none."""
     difference = a - b
-    num_known = int(difference.isfinite().count_nonzero())
+    num_known = len(a) if isfinite(difference.sum()) else int(difference.isfinite().count_nonzero())
     # In float64, since the square of a large lie overflows in float32.
     norm = float(torch.linalg.vector_norm(difference.nan_to_num_(0, 0, 0), dtype=torch.float64))
     return norm**2 * len(a) / num_known if num_known else inf
+
+
+def _squared_distances(vectors: torch.Tensor) -> Floats:
+    """Return `squared_distance` of all pairs of rows, as |a|^2 + |b|^2 - 2 a b; the diagonal is inf."""
+    norms, products, num_known = vectors.new_zeros((3, len(vectors), len(vectors)), dtype=torch.float64)
+    is_complete = isfinite(vectors.sum())
+    for block in torch.split(vectors, PRODUCT_VALUES, dim=1):
+        values = block.double() - block[0].nan_to_num(0, 0, 0).double()  # honest rows become small
+        known = values.new_ones(1, block.shape[1]) if is_complete else (values * 0 + 1).nan_to_num_(0)
+        products += values.nan_to_num_(0, 0, 0) @ values.T
+        norms += values.square_() @ known.T
+        num_known += known @ known.T
+    sums = norms + norms.T
+    differences = sums - (products + products.T)
+    squares = (differences * vectors.shape[1] / num_known).nan_to_num(inf).fill_diagonal_(inf).cpu().numpy()
+    for a, b in (differences < CANCELLATION * sums).triu(1).nonzero().tolist():
+        squares[a, b] = squares[b, a] = squared_distance(vectors[a], vectors[b])
+    return squares
 
 
 def _by_distance(vectors: torch.Tensor) -> dict[int, float]:
@@ -106,16 +127,24 @@ def _by_distance(vectors: torch.Tensor) -> dict[int, float]:
 
 
 def _mean_of_middle(
-    vectors: torch.Tensor, f: int, num_dropped: Callable[[torch.Tensor], torch.Tensor | int], first_row: int
+    vectors: torch.Tensor, f: int, num_dropped: Callable[[Any], Any], first_row: int
 ) -> torch.Tensor:
     """Return the mean of each coordinate's votes; num_dropped: how many of them to leave out at each end."""
-    ranks = torch.arange(len(vectors) - first_row, device=vectors.device)[:, None]
-    means = []
+    num_rows, means = len(vectors) - first_row, []
+    ranks = torch.arange(num_rows, dtype=vectors.dtype, device=vectors.device)[:, None]
+    if num_rows > 2 * f and isfinite(vectors.sum()):
+        kept = slice(num_dropped(num_rows), num_rows - num_dropped(num_rows))
+        return torch.cat([_sorted(one)[kept].mean(0) for one in vectors[first_row:].split(BLOCK_VALUES, 1)])
     for block in torch.split(vectors, BLOCK_VALUES, dim=1):
-        votes = block[first_row:].nan_to_num(nan, nan, nan).sort(dim=0).values  # NaN comes last
-        num_votes = votes.isfinite().sum(0)
+        votes = _sorted(block[first_row:].nan_to_num(nan, nan, nan))
+        num_votes = (votes * 0 + 1).nansum(0)  # on a CPU, masks of floats are faster than those of bools
         first = num_dropped(num_votes)
-        is_kept = (ranks >= first) & (ranks < num_votes - first)
-        mean = votes.masked_fill_(~is_kept, 0).sum(0) / is_kept.sum(0)
+        is_kept = (ranks + 1 - first).clamp_(0, 1) * (num_votes - first - ranks).clamp_(0, 1)
+        mean = votes.mul_(is_kept).nansum(0) / (num_votes - 2 * first)
         means.append(torch.where(num_votes > 2 * f, mean, block[0]))
     return torch.cat(means)
+
+
+def _sorted(votes: torch.Tensor) -> torch.Tensor:
+    """Sort each column, with NaN last. NumPy's sort is several times as fast as torch's on a CPU."""
+    return torch.from_numpy(np.sort(votes.numpy(), axis=0)) if votes.is_cpu else votes.sort(dim=0).values

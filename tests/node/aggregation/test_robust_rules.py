@@ -165,3 +165,18 @@ def test_a_device_moves_only_with_the_neighbours_that_plans_ask_for(rule, f):
 
     assert moves(neighbours_needed(rule, f))
     assert not moves(neighbours_needed(rule, f) - 1)
+
+
+@pytest.mark.parametrize("lost", [0, 0.3])
+@pytest.mark.parametrize("size", [1, 1e6, 1e19, 1e37])
+def test_distances_from_products_do_not_cancel(size, lost, monkeypatch):
+    """Three liars are far from the others and near each other, and two of them agree."""
+    monkeypatch.setattr(rules, "PRODUCT_VALUES", 10)
+    vectors = 1000 + drawn(8) / 1000
+    vectors[5:, :4], vectors[7, 4:] = size, vectors[6, 4:]
+    vectors[np.random.default_rng(1).random(vectors.shape) < lost] = nan
+    vectors[4] = inf if lost else vectors[4]
+    rows = torch.from_numpy(vectors)
+    expected = np.array([[squared_distance(a, b) for b in rows] for a in rows])
+    np.fill_diagonal(expected, inf)
+    np.testing.assert_allclose(rules._squared_distances(rows), expected, rtol=1e-6)
