@@ -20,7 +20,7 @@ PROGRAMS = (
     *("channel", "compose", "flower", "arq", "analog", "consensus", "averaging", "planning", "language"),
     *("lora", "data", "coordinator", "devices", "strangers", "rotation", "two_bits", "moving", "policy"),
     *("page", "scripts", "peers", "workers", "metered", "checks", "memory", "diloco", "secure_sum"),
-    *("studies", "paced", "cross_device", "commands"),
+    *("studies", "paced", "cross_device", "private_step", "commands"),
 )
 ON_REQUEST = ("networks",)
 """It needs root, and a program that is not part of the repository."""

@@ -93,7 +93,7 @@ def create_averager(
         corrector=corrector,
         collective=collective,
         scaffold=scaffold,
-        timer=create_timer(experiment.training.local_wall_s),
+        timer=create_timer(experiment.training.local_wall_s, model.module.parameters()),
         radio=radio,
         peers=peers,
         membership=membership,

@@ -3,16 +3,23 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Protocol
 
 import torch
 
-from node.learning.inputs import moved
+from node.learning.inputs import map_tensors, moved
 from node.learning.task import EVALUATION_BATCH, Samples, in_batches
 from protocol.partition import Indices
 
 CPU = torch.device("cpu")
+
+
+def send(tensor: torch.Tensor, processor: torch.device) -> torch.Tensor:
+    """Return a tensor on a processor. A GPU gets it through page-locked memory, so the host does not wait."""
+    if processor.type == "cuda" and tensor.is_cpu and tensor.layout == torch.strided:
+        return torch.empty_like(tensor, pin_memory=True).copy_(tensor).to(processor, non_blocking=True)
+    return tensor.to(processor)
 
 
 class SampleSource(Protocol):
@@ -49,6 +56,8 @@ class InMemory:
     def batch(self, indices: torch.Tensor, seed: int = 0) -> Samples:
         """Return some samples."""
         x, y = self.x, self.y
+        if y.is_cuda:  # indexing would copy them with a call that waits
+            indices = send(indices, y.device)
         if isinstance(x, torch.Tensor) and x.is_contiguous() and x.device == indices.device:
             return Samples(x.index_select(0, indices), y.index_select(0, indices))  # faster than x[indices]
         return self.whole().rows(indices)
@@ -86,14 +95,16 @@ class OnDemand:
 
     def batch(self, indices: torch.Tensor, seed: int = 0) -> Samples:
         """Read some samples."""
-        return self._moved(self.read(self.rows[indices.numpy()], seed))
+        return self.sent(self.read(self.rows[indices.numpy()], seed))
 
     def isolated(self, indices: torch.Tensor, seed: int = 0) -> list[Samples]:
         """Read some samples, each as if it were alone."""
-        return list(map(self._moved, self.read_isolated(self.rows[indices.numpy()], seed)))
+        return list(map(self.sent, self.read_isolated(self.rows[indices.numpy()], seed)))
 
-    def _moved(self, batch: Samples) -> Samples:
-        return Samples(moved(batch.x, self.processor), batch.y.to(self.processor))
+    def sent(self, batch: Samples) -> Samples:
+        """Return a batch that was read on the source's processor."""
+        tensors = map_tensors(partial(send, processor=self.processor), tuple(batch))
+        return Samples(*moved(tensors, self.processor))  # other objects may have a method `to`
 
     def in_batches(self) -> Iterator[Samples]:
         """Read all samples, with the same augmentation each time: scores of rounds can be compared."""
@@ -102,7 +113,7 @@ class OnDemand:
 
     def whole(self) -> Samples:
         """Read all samples."""
-        return self.batch(torch.arange(len(self)))
+        return Samples(*moved(tuple(self.read(self.rows, 0)), self.processor))  # too large to page-lock
 
     def on(self, processor: torch.device) -> "OnDemand":
         """Return the source that moves each batch to a processor."""

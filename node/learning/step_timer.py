@@ -2,8 +2,11 @@
 # See docs/decisions/0220-rounds-can-end-by-time.md
 
 from collections import deque
+from collections.abc import Iterable
 from math import inf
 from time import monotonic
+
+import torch
 
 MIN_MEASURED = 2
 """Steps that are measured before the limit applies. One alone may have been slowed down by a compiler."""
@@ -18,8 +21,10 @@ class StepTimer:
     a long evaluation after each round would leave time for only one step.
     """
 
-    def __init__(self, limit_wall_s: float) -> None:
+    def __init__(self, limit_wall_s: float, parameters: Iterable[torch.Tensor] = ()) -> None:
+        """parameters: of the model; a step has ended only once their GPUs have done its work."""
         self._limit_wall_s = limit_wall_s
+        self._gpus = {p.device for p in parameters if p.is_cuda}
         self._recent_wall_s = deque[float](maxlen=NUM_RECENT)
         self._was_interrupted = False
         self.begin_round()
@@ -38,6 +43,8 @@ class StepTimer:
 
     def end_step(self, *, is_typical: bool = True) -> None:
         """Count a step. One that is not typical may have skipped its computing, as during a rest."""
+        for gpu in self._gpus:
+            torch.cuda.current_stream(gpu).synchronize()
         now_s = monotonic()
         step_wall_s = now_s - self._marked_s
         self._marked_s = now_s
@@ -65,6 +72,6 @@ class StepTimer:
         return spent_wall_s + 1.5 * step_wall_s > self._limit_wall_s
 
 
-def create_timer(limit_wall_s: float) -> StepTimer | None:
+def create_timer(limit_wall_s: float, parameters: Iterable[torch.Tensor]) -> StepTimer | None:
     """Return a timer; None if the rounds have no time limit."""
-    return StepTimer(limit_wall_s) if limit_wall_s < inf else None
+    return StepTimer(limit_wall_s, parameters) if limit_wall_s < inf else None

@@ -16,7 +16,8 @@ from node.learning.global_state.seeded import seeded
 from node.learning.inputs import leaves, map_tensors
 from node.learning.model.modes import evaluating
 from node.learning.privacy.library import opacus
-from node.learning.privacy.steps import SampleGradients, read_parts, select
+from node.learning.privacy.sample_gradients import SampleGradients
+from node.learning.privacy.steps import read_parts, select
 from node.learning.source import SampleSource
 from node.learning.task import Samples, Task, overrides
 from node.workloads.data.collate import have_one_shape, row_shapes

@@ -20,69 +20,14 @@ from torch import nn
 from node.learning.global_state.seeded import seed_generators, seeded
 from node.learning.inputs import map_tensors
 from node.learning.privacy.accountant import sampling_rate, with_noise
-from node.learning.privacy.library import opacus
-from node.learning.source import SampleSource
-from node.learning.supervised import Classification, label_weights
+from node.learning.privacy.sample_gradients import SampleGradients
+from node.learning.source import SampleSource, send
+from node.learning.supervised import Classification
 from node.learning.task import Samples, Task
 from protocol.data.labels import IGNORED
-from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.privacy import Privacy
 from protocol.random_streams import Purpose, stream
-
-
-class SampleGradients:
-    """Opacus's hooks in a module, which find the gradient of each sample in one backward pass."""
-
-    def __init__(self, module: nn.Module, clip_norm: float) -> None:
-        self._module, self._clip_norm = module, clip_norm
-        self.parameters = [p for p in module.parameters() if p.requires_grad]
-        opacus("grad_sample").GradSampleModule(module)
-        self._clipper = opacus("optimizers").DPOptimizer(
-            torch.optim.SGD(self.parameters),  # which takes no step
-            noise_multiplier=0.0,
-            max_grad_norm=clip_norm,
-            expected_batch_size=1,
-        )
-
-    def compute(self, task: Task, batch: Samples) -> tuple[torch.Tensor, list[torch.Tensor]]:
-        """Return the mean loss, and for each parameter the gradients, shape (num_samples, *its shape)."""
-        self._clipper.zero_grad(set_to_none=True)
-        loss = task.loss(self._module, batch)
-        loss.backward()  # type: ignore[no-untyped-call]
-        for p in self.parameters:
-            if vars(p)["grad_sample"] is None:  # the loss does not depend on it
-                vars(p)["grad_sample"] = p.new_zeros(len(batch.y), *p.shape)
-        return loss.detach(), self._clipper.grad_samples
-
-    def clipped_sums(self, task: Task, batch: Samples) -> tuple[torch.Tensor, list[torch.Tensor]]:
-        """Return the mean loss, and for each parameter the sum of the samples' clipped gradients."""
-        loss, gradients = self.compute(task, batch)
-        for p in self.parameters:
-            each = gradients.pop(0)
-            if len(each) != len(batch.y):  # each row would be clipped by itself
-                raise BadInput(
-                    f"model.kind: a layer gets {len(each)} rows for {len(batch.y)} samples, so its steps "
-                    f"cannot be private; give each layer one row per sample, or leave out [privacy]"
-                )
-            # Clipping does not bound NaN and infinity: one sample could destroy the sum, and show in it.
-            vars(p)["grad_sample"] = each.nan_to_num(0.0, 0.0, 0.0)
-        if isinstance(task, Classification) and (weights := task.class_weights) is not None:
-            self._clip_by_class_(label_weights(batch.y, weights), weights.max())
-        self._clipper.clip_and_accumulate()
-        sums = [vars(p)["summed_grad"] for p in self.parameters]
-        self._clipper.zero_grad(set_to_none=True)
-        return loss, sums
-
-    def _clip_by_class_(self, weights: torch.Tensor, largest: torch.Tensor) -> None:
-        """Turn each weighted gradient w g into clip(g) w / largest; clipping w g would undo the weights."""
-        gradients = [vars(p)["grad_sample"] for p in self.parameters]
-        norms = torch.stack([each.reshape(len(each), -1).norm(dim=1) for each in gradients]).norm(dim=0)
-        factors = (weights * self._clip_norm / norms.to(weights.device)).nan_to_num(0.0).clamp(
-            max=1
-        ) / largest
-        for each in gradients:
-            each.mul_(factors.to(each.device).view(-1, *[1] * (each.ndim - 1)))
 
 
 @dataclass(frozen=True)
@@ -157,11 +102,14 @@ class PrivateSteps:
                 mean, clipped_sums = self._gradients.clipped_sums(task, part)
             loss += mean * (len(part.y) / num_samples)
             sums = list(map(torch.Tensor.add_, sums, clipped_sums)) if sums else clipped_sums
-        std = self.privacy.noise_multiplier * self.privacy.clip_norm
-        for p, clipped in zip(parameters, sums or map(torch.zeros_like, parameters), strict=True):
-            # Added in float64 and then rounded, so that the last bits do not show what was added.
-            noisy = torch.from_numpy(std * scipy.special.ndtri(self._uniform(p.numel()))).view(p.shape)
-            p.grad = noisy.add_(clipped.cpu()).div_(self.batch_size).to(p.device, p.dtype)
+        std, sizes = self.privacy.noise_multiplier * self.privacy.clip_norm, [p.numel() for p in parameters]
+        noise = torch.from_numpy(std * scipy.special.ndtri(self._uniform(sum(sizes))))
+        # Added in float64 and then rounded, so that the last bits do not show what was added.
+        noisy = send(noise, loss.device)
+        if sums:
+            noisy += torch.cat([one.flatten() for one in sums])
+        for p, gradient in zip(parameters, noisy.div_(self.batch_size).float().split(sizes), strict=True):
+            p.grad = gradient.view_as(p).to(p.dtype)
         return loss
 
     def _uniform(self, size: int) -> npt.NDArray[np.float64]:

@@ -24,6 +24,7 @@ from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import flatten
 from node.learning.privacy.accountant import ORDERS, Accountant, sampling_rate, with_noise
 from node.learning.privacy.library import opacus
+from node.learning.privacy.sample_gradients import SampleGradients
 from node.learning.privacy.steps import PrivateBatch, PrivateSteps, private_steps
 from node.learning.source import InMemory
 from node.learning.supervised import Classification
@@ -128,8 +129,11 @@ def test_plain_loop_of_opacus(monkeypatch):
     assert PrivateBatch([]) in batches
     assert (trained.local_steps, trained.samples) == (20, 40)
 
+    sizes = [p.numel() for p in twin.parameters()]
+    pieces = (piece for noise in noises for piece in torch.from_numpy(noise).split(sizes))
+
     def same_noise(std, reference, **_):
-        return std * torch.from_numpy(noises.pop(0)).float().view_as(reference)
+        return std * next(pieces).float().view_as(reference)
 
     monkeypatch.setattr(opacus("optimizers.optimizer"), "_generate_noise", same_noise)
     wrapped, sgd = opacus("grad_sample").GradSampleModule(twin), torch.optim.SGD(twin.parameters(), 0.05, 0.5)
@@ -151,6 +155,68 @@ def test_one_sample_moves_the_sum_by_the_largest_norm():
 
     difference = noisy_sum(Samples(X[:9], Y[:9])) - noisy_sum(Samples(X[:8], Y[:8]))
     assert difference.norm().item() == pytest.approx(0.3, rel=1e-4)
+
+
+class Tied(nn.Module):
+    """Uses the weight of its embedding in its head, too."""
+
+    def __init__(self):
+        super().__init__()
+        self.embedding, self.head = nn.Embedding(3, 4), nn.Linear(4, 3)
+        self.head.weight = self.embedding.weight
+
+    def forward(self, x):
+        return self.head(self.embedding(x.argsort(1) % 3).cumsum(1).mean(1))
+
+
+def reused():
+    layer = nn.Linear(4, 4)
+    return network(lambda: layer, nn.Tanh, lambda: layer)
+
+
+def with_shared_weight():
+    module = network(lambda: nn.Linear(4, 4), nn.Tanh, lambda: nn.Linear(4, 4))
+    module[3].weight = module[1].weight
+    return module
+
+
+def partly_frozen():
+    module = network(lambda: nn.Linear(4, 4, bias=False))
+    module[0].weight.requires_grad = module[-1].bias.requires_grad = False
+    return module
+
+
+def on_sequences():
+    return network(lambda: nn.Unflatten(1, (2, 2)), lambda: nn.Linear(2, 2), nn.Flatten)
+
+
+@pytest.mark.parametrize("clip_norm", [0.01, 1.5, 100])
+@pytest.mark.parametrize("create", [network, reused, with_shared_weight, Tied, partly_frozen, on_sequences])
+def test_clipped_sums_against_autograd(create, clip_norm):
+    with seeded(0):
+        module = create()
+    trained = [p for p in module.parameters() if p.requires_grad]
+    losses = cross_entropy(module(X), Y, reduction="none")
+    each = [parameters_to_vector(torch.autograd.grad(loss, trained, retain_graph=True)) for loss in losses]
+    expected = sum(one * min(1, clip_norm / one.norm()) for one in each)
+    gradients = SampleGradients(module, clip_norm)
+    for _ in range(2):
+        sums = gradients.clipped_sums(TASK, Samples(X, Y))[1]
+        torch.testing.assert_close(parameters_to_vector(sums), expected, rtol=1e-4, atol=1e-5 * clip_norm)
+    whole = torch.cat([one.flatten(1) for one in gradients.compute(TASK, Samples(X, Y))[1]], 1)
+    torch.testing.assert_close(whole, torch.stack(each))
+
+
+@pytest.mark.parametrize("slope", [1e-30, 1e-23, 1, 1e30, float("inf")])
+@pytest.mark.parametrize("value", [0, 1e-30, 1e-23, 1e19, 3e38, float("inf"), float("nan")])
+def test_extreme_factors_stay_within_the_largest_norm(value, slope):
+    """The gradient of the weights is the value of the inputs times the slope of the loss."""
+    task = SimpleNamespace(loss=lambda model, batch: (model(batch.x) * batch.y[:, None]).sum(1).mean())
+    x, y = X[:4].clone(), torch.ones(4)
+    x[3], y[3] = value, slope
+    gradients = SampleGradients(nn.Linear(6, 3, bias=False), 1e-5)
+    [whole], [others] = (gradients.clipped_sums(task, Samples(x[:n], y[:n]))[1] for n in (4, 3))
+    assert (whole - others).norm() <= 1.0001e-5
 
 
 def test_layer_with_several_rows_of_a_sample():

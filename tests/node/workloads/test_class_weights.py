@@ -12,7 +12,7 @@ from torch.nn.functional import cross_entropy
 from hearsay.cli.init.table import table_experiment
 from node.commands.describe import describe, schema_of_sites
 from node.learning.global_state.seeded import seeded
-from node.learning.privacy.steps import SampleGradients
+from node.learning.privacy.sample_gradients import SampleGradients
 from node.learning.supervised import Classification
 from node.learning.task import Samples
 from node.workloads.data.datasets import open_all, open_data
