@@ -1,6 +1,7 @@
 """Timed rounds of the built-in trainer, with a clock that the tests set."""
 
 from itertools import count
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -97,3 +98,18 @@ def test_default_correction_gives_way():
 def test_settings_that_need_fixed_steps_are_refused(changes):
     with pytest.raises(ValidationError, match=r"cannot be combined with training.local_wall_s = 1 "):
         experiment_of(training={"local_steps": 4, "local_wall_s": 1.0}, **changes)
+
+
+def test_steps_include_the_pending_work_of_a_gpu(monkeypatch):
+    """The host launches each step at once, and the GPU takes 3 s for it."""
+    now_s = [0.0]
+
+    def synchronize():
+        now_s[0] += 3
+
+    monkeypatch.setattr(CLOCK, lambda: now_s[0])
+    monkeypatch.setattr("torch.cuda.current_stream", {"gpu": SimpleNamespace(synchronize=synchronize)}.get)
+    timer = StepTimer(10, [SimpleNamespace(is_cuda=True, device="gpu")])
+    for _ in range(3):
+        timer.end_step()
+    assert timer.is_last_step_due
