@@ -83,7 +83,7 @@ class ItemReader(Reader):
             self._has_floats |= x.is_floating_point()
             x = x.float() if self._has_floats else x
         for one in () if self._collate else x.values() if isinstance(x, Mapping) else (x,):
-            if isinstance(one, torch.Tensor) and one.is_floating_point() and not one.isfinite().all():
+            if isinstance(one, torch.Tensor) and one.is_floating_point() and not _is_finite(one):
                 row = rows[int((~one.isfinite()).nonzero()[0, 0])]
                 raise BadInput(
                     f"{self._where}: sample {row} has values that are not finite; fill or remove them"
@@ -184,6 +184,10 @@ class ItemReader(Reader):
 def probed_rows(num_rows: int) -> list[int]:
     """Return up to NUM_PROBES rows from all over a data set."""
     return sorted(set(np.linspace(0, num_rows - 1, min(num_rows, NUM_PROBES)).astype(np.int64).tolist()))
+
+
+def _is_finite(values: torch.Tensor) -> bool:
+    return bool(values.sum().isfinite() or values.isfinite().all())  # a sum is far faster, but may overflow
 
 
 def _has_tuple(item: Item) -> bool:

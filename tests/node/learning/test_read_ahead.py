@@ -28,6 +28,8 @@ HIDDEN = {}
 
 
 class Items:
+    """A data set that counts the reads of each process."""
+
     def __init__(self, sample):
         self.sample = sample
 
