@@ -5,19 +5,17 @@ from the operating system, and Opacus from torch's generator. Neither accounts f
 """
 
 import argparse
-import warnings
 from collections.abc import Callable
 from copy import deepcopy
 from statistics import median
 from time import process_time
 
 import torch
-from opacus import GradSampleModule
-from opacus.optimizers import DPOptimizer
 from torch import nn
 from torch.nn.functional import cross_entropy
 
 from benchmarks.support.goals import Goal, judge
+from node.learning.privacy.library import opacus
 from node.learning.privacy.steps import PrivateSteps
 from node.learning.source import InMemory, Share
 from node.learning.training import Trainer
@@ -35,9 +33,11 @@ LEARNING_RATE = 0.05
 
 def opacus_steps(module: nn.Module, samples: InMemory, batch_size: int) -> Callable[[], None]:
     """Return a function that takes steps with the hooks and the optimiser of `make_private`."""
-    wrapped = GradSampleModule(module)
+    wrapped = opacus("grad_sample").GradSampleModule(module)
     sgd = torch.optim.SGD(module.parameters(), LEARNING_RATE)
-    optimiser = DPOptimizer(sgd, noise_multiplier=1.0, max_grad_norm=1.0, expected_batch_size=batch_size)
+    optimiser = opacus("optimizers").DPOptimizer(
+        sgd, noise_multiplier=1.0, max_grad_norm=1.0, expected_batch_size=batch_size
+    )
 
     def take_steps() -> None:
         for _ in range(NUM_STEPS):
@@ -81,7 +81,6 @@ def main() -> None:
     arguments = parser.parse_args()
     torch.set_num_threads(1)
     keep_free_memory()  # as in a device; page faults would otherwise slow Opacus down
-    warnings.filterwarnings("ignore", "Full backward hook is firing")
     perceptron = ratio("mlp", arguments.batch_size, arguments.repeats)
     ratio("cnn", arguments.batch_size, arguments.repeats)
     judge([Goal("a private step of a perceptron, CPU time over Opacus's", perceptron, 1.0)])

@@ -114,7 +114,8 @@ def _squared_distances(vectors: torch.Tensor) -> Floats:
         num_known += known @ known.T
     sums = norms + norms.T
     differences = sums - (products + products.T)
-    squares = (differences * vectors.shape[1] / num_known).nan_to_num(inf).fill_diagonal_(inf).cpu().numpy()
+    scaled = differences * vectors.shape[1] / num_known
+    squares: Floats = scaled.nan_to_num(inf).fill_diagonal_(inf).cpu().numpy()
     for a, b in (differences < CANCELLATION * sums).triu(1).nonzero().tolist():
         squares[a, b] = squares[b, a] = squared_distance(vectors[a], vectors[b])
     return squares
@@ -130,12 +131,12 @@ def _mean_of_middle(
     vectors: torch.Tensor, f: int, num_dropped: Callable[[Any], Any], first_row: int
 ) -> torch.Tensor:
     """Return the mean of each coordinate's votes; num_dropped: how many of them to leave out at each end."""
-    num_rows, means = len(vectors) - first_row, []
+    num_rows, blocks, means = len(vectors) - first_row, torch.split(vectors, BLOCK_VALUES, dim=1), []
     ranks = torch.arange(num_rows, dtype=vectors.dtype, device=vectors.device)[:, None]
     if num_rows > 2 * f and isfinite(vectors.sum()):
         kept = slice(num_dropped(num_rows), num_rows - num_dropped(num_rows))
-        return torch.cat([_sorted(one)[kept].mean(0) for one in vectors[first_row:].split(BLOCK_VALUES, 1)])
-    for block in torch.split(vectors, BLOCK_VALUES, dim=1):
+        return torch.cat([_sorted(block[first_row:])[kept].mean(0) for block in blocks])
+    for block in blocks:
         votes = _sorted(block[first_row:].nan_to_num(nan, nan, nan))
         num_votes = (votes * 0 + 1).nansum(0)  # on a CPU, masks of floats are faster than those of bools
         first = num_dropped(num_votes)

@@ -103,12 +103,13 @@ class PrivateSteps:
             loss += mean * (len(part.y) / num_samples)
             sums = list(map(torch.Tensor.add_, sums, clipped_sums)) if sums else clipped_sums
         std, sizes = self.privacy.noise_multiplier * self.privacy.clip_norm, [p.numel() for p in parameters]
-        noise = torch.from_numpy(std * scipy.special.ndtri(self._uniform(sum(sizes))))
+        noise = torch.from_numpy(scipy.special.ndtri(self._uniform(sum(sizes))))
         # Added in float64 and then rounded, so that the last bits do not show what was added.
-        noisy = send(noise, loss.device)
+        noisy = send(noise, loss.device).mul_(std)
         if sums:
             noisy += torch.cat([one.flatten() for one in sums])
-        for p, gradient in zip(parameters, noisy.div_(self.batch_size).float().split(sizes), strict=True):
+        gradients = torch.split(noisy.div_(self.batch_size).float(), sizes)
+        for p, gradient in zip(parameters, gradients, strict=True):
             p.grad = gradient.view_as(p).to(p.dtype)
         return loss
 
