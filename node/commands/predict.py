@@ -7,6 +7,8 @@ from contextlib import redirect_stdout
 from pathlib import Path
 from typing import TextIO
 
+import torch
+
 from node.workloads.prediction import Prediction, predict
 from protocol.errors import BadInput
 from protocol.experiment.files.resolve import parse
@@ -24,6 +26,8 @@ def write_prediction(request: PredictionRequest) -> None:
         settings = experiment.model_dump()
         settings["data"]["separator"] = request.separator
         experiment = parse(settings, source="--separator")
+    if experiment.data.kind == "table" and not experiment.data.has_encoder:
+        torch.set_num_threads(experiment.runtime.torch_threads)  # for such small products, more only wait
     with redirect_stdout(sys.stderr):  # a user's file may print, too
         found = predict(experiment, folder, request.file, request.device, common=request.common)
     for line in filter(None, (found.model_note, *(f"warning: {one}" for one in found.warnings))):

@@ -13,7 +13,7 @@ import numpy as np
 import torch
 
 from node.learning.inputs import Inputs
-from node.learning.task import EVALUATION_BATCH
+from node.learning.task import EVALUATION_BATCH, evaluation_batch
 from node.workloads.data.collate import LABEL_KEYS, Collate, Item, collate, stack_samples, without_label
 from node.workloads.data.image_reader import Inspection, is_pil_image
 from node.workloads.data.items import probed_rows
@@ -61,7 +61,9 @@ def read_rows(rows: Item, data: Data, schema: Schema, own: Collate | None = None
         raise BadInput(f"{rows}: there is no such file or folder")
     if schema.columns:
         features, warnings = encode_rows(rows, schema.columns, data)
-        return RawRows(_batches(features, torch.tensor), warnings=tuple(warnings))
+        return RawRows(
+            _batches(features, torch.tensor, evaluation_batch(*features.shape)), warnings=tuple(warnings)
+        )
     if data.kind == "image_folder":
         return _images(rows, data, schema)
     if isinstance(rows, Path):
@@ -162,7 +164,7 @@ def read_for_encoder(rows: Item, data: Data, schema: Schema, folder: str) -> Raw
     if sizes := {one.shape[1] for one in vectors.values()} - {use.size}:
         raise BadInput(f"data.encoder: gives {min(sizes):,} features, and the model takes {use.size:,}")
     features = joined([*blocks, *scaled_vectors(vectors, use, schema.columns)])
-    return replace(raw, batches=_batches(features, torch.tensor))
+    return replace(raw, batches=_batches(features, torch.tensor, evaluation_batch(*features.shape)))
 
 
 def _encoded_in(folder: str, encoder: Encoder, samples: Samples) -> Array:
