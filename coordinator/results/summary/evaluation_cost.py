@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from coordinator.results.history.history import History
+from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import with_worker_size, worker_size
 
@@ -19,6 +20,8 @@ def slow_evaluation_warnings(run: History, experiment: Experiment) -> list[str]:
         return []
     devices = run.devices
     experiment = with_worker_size(experiment, run.started.devices_per_process or worker_size(experiment))
+    if evaluates_mean(experiment) and worker_size(experiment) > 1:
+        return []  # while a device hands its model over, the others take their turns, which its time includes
     evaluation_s = longest_process_wall_s([one.evaluation_wall_s for one in devices], experiment)
     if evaluation_s < MIN_WALL_S:
         return []

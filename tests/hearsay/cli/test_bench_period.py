@@ -109,3 +109,10 @@ def test_a_run_that_mostly_evaluates_says_so(every, options, expected):
     wanted = two_devices(f"training.evaluate_every={every}")
     said = [line for line in late_warnings(log_of(wanted, **options), wanted) if "evaluat" in line]
     assert said == [f"evaluation took {expected} of the time; raise training.evaluate_every"] * bool(expected)
+
+
+@pytest.mark.parametrize(("evaluate", "warns"), [("all", True), ("mean", False)])
+def test_turns_of_other_devices_do_not_count_as_evaluation(evaluate, warns):
+    wanted = two_devices("transport.kind=memory", f"training.evaluate={evaluate}")
+    warnings = late_warnings(log_of(wanted, evaluation_s=4.0), wanted)
+    assert any("evaluation took" in line for line in warnings) == warns
