@@ -41,10 +41,14 @@ class Planner:
     def __init__(self, experiment: Experiment, radio: RadioState, cost_estimate: CostEstimate) -> None:
         self._experiment = experiment
         self._radio = radio
-        self._adaptive = experiment.training.local_steps == "adaptive"
+        self._policy = radio.policy if experiment.has_step_policy else None
+        if self._policy:  # the estimate is for the most steps that it may choose, which may be far too many
+            exchange_j = cost_estimate.exchange_j - radio.hardware.idle_power_w * cost_estimate.waiting_air_s
+            unknown = {"exchange_j": exchange_j, "waiting_air_s": 0.0, "mean_local_steps": 0.0}
+            cost_estimate = cost_estimate.model_copy(update=unknown)
         self._exchange_j = RunningMean(cost_estimate.exchange_j)
-        # Only adaptive runs send when devices were ready; in others, waiting counts as part of the exchange.
-        waiting_air_s = cost_estimate.waiting_air_s if self._adaptive else 0.0
+        # Unless frames say when devices were ready, waiting counts as part of the exchange.
+        waiting_air_s = cost_estimate.waiting_air_s if experiment.announces_steps else 0.0
         self._waiting_air_s = RunningMean(waiting_air_s)
         self._exchange_air_s = RunningMean(
             cost_estimate.exchange_air_s + cost_estimate.waiting_air_s - waiting_air_s
@@ -111,15 +115,21 @@ class Planner:
     @property
     def mean_local_steps(self) -> float:
         """Mean of this round's local steps over the devices that train; 0: not known."""
-        return self._mean
+        return self._mean if self._experiment.announces_steps else 0.0
 
     @property
     def relays(self) -> bool:
         """Whether this device takes no local steps and only relays others' updates; no mean includes it."""
-        return self._num == 0 and self._radio.hardware.local_steps != 0
+        num_steps = self.num_local_steps if self._policy else self._num
+        return num_steps == 0 and self._radio.hardware.local_steps != 0
 
     def begin_round(self, round_: int, exchange_max_energy_j: float) -> bool:
         """Set the local steps of this round; return False if the budgets do not even cover the exchange."""
+        if self._policy:
+            self._radio.choice = self._policy.begin_work(round_, self._radio.private)
+            if round_ == 0 and (self._has_budget or self._experiment.announces_steps):
+                self._mean, waiting_air_s = self._policy.first_round()
+                self._expect_waiting(waiting_air_s)
         if not self._has_budget:
             self._num = min(self._wanted, MAX_LOCAL_STEPS)
             return True
@@ -159,16 +169,19 @@ class Planner:
     ) -> DeviceStats:
         """Decide the next round's local steps; return the statistics that the other devices need for it."""
         self._began = self._radio.spent_j, self._radio.air_s
-        if self._adaptive:
-            self._wanted = self._decide(round_ + 1, exchange_max_energy_j)
+        wanted = self._wanted
+        if self._experiment.announces_steps:
+            wanted = self._decide(round_ + 1, exchange_max_energy_j)
+        if not self._policy:  # with one, the configured steps remain the limit
+            self._wanted = wanted
         loss = trained.loss if trained and trained.loss is not None else self._loss
         if self._fit:
             loss, self._slowdown = self._fit.to_send(round_, self._slowdown), None
-        if not self._wanted or loss is None:  # a device that will not train is in no mean
+        if not wanted or loss is None:  # a device that will not train is in no mean
             return DeviceStats(ready_air_s=self._radio.air_s)
         return DeviceStats(
             devices=1.0,
-            inverse_local_steps=self._inverted(self._wanted),
+            inverse_local_steps=self._inverted(wanted),
             loss=loss,
             ready_air_s=self._radio.air_s,
         )
@@ -216,6 +229,11 @@ class Planner:
         self.leave_reason = self.leave_reason or short
         return not short
 
+    def _expect_waiting(self, air_s: float) -> None:
+        """Add the wait for slower devices to the expected costs, before any have been measured."""
+        (self._waiting_air_s if self._experiment.announces_steps else self._exchange_air_s).mean += air_s
+        self._exchange_j.mean += self._radio.hardware.idle_power_w * air_s
+
     def _why_short(self, number: int, exchange_max_energy_j: float) -> str:
         """Say why the budgets do not cover so many exchanges; empty if they do."""
         left, needed = self._left(), self._rule.reserve(number, exchange_max_energy_j)
@@ -246,6 +264,10 @@ class Planner:
         if rounds_left < 1:
             return 0
         left = self._rule.after_exchange(self._left(), rounds_left)
+        if self._policy:
+            spent_j = self._radio.spent_j + self._exchange_j.reserve(rounds_left)
+            own = self._radio.private._replace(energy_left_j=left.energy_j, energy_spent_j=spent_j)
+            return self._policy.choose_work(round_, own).local_steps
         return self._rule.wanted_steps(round_, left, exchange_max_energy_j, self._loss)
 
     def _inverted(self, number: float) -> float:

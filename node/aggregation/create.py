@@ -271,7 +271,7 @@ class _Builder:
         """Return synchronous digital gossip, or a tree or a ring that falls back on it."""
         experiment = self.experiment
         layout = self.layout
-        sizes = DigitalExchange.payload_bytes(layout, adaptive=experiment.training.is_adaptive)
+        sizes = DigitalExchange.payload_bytes(layout, adaptive=experiment.announces_steps)
         chunks = gossip_buckets(experiment, layout, self.start.max_degree)
         bucket_bytes = tuple(chunk.layout.payload_bytes for chunk in chunks)
         variable_kinds = (Kind.PARAMETERS, Kind.ACK) if has_variable_messages(experiment) else ()
@@ -311,7 +311,7 @@ class _Builder:
     ) -> DigitalExchange:
         """Choose the codec, the link and the mixer of gossip. Without chunks, a frame is one bucket."""
         experiment = self.experiment
-        side_bits = STATS_BITS if experiment.training.is_adaptive else 0
+        side_bits = STATS_BITS if experiment.announces_steps else 0
         buckets = cut_frame(FrameFormat(0, self.layout, side_bits), chunks)
         codec: Codec
         if isinstance(method, SparseLoCo):
@@ -346,7 +346,8 @@ class _Builder:
         arrived: WeightedSum,
         method: Method,
     ) -> Gossip:
-        gossip_type = AnnouncingGossip if self.experiment.has_decisions else Gossip
+        announces = self.experiment.has_decisions and not self.experiment.has_step_policy
+        gossip_type = AnnouncingGossip if announces else Gossip
         return gossip_type(peers, self.radio, loop, exchange, arrived, method, self.x, self.aggregation)
 
     def _method(self) -> tuple[Method, WeightedSum]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
+from statistics import harmonic_mean
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -60,6 +61,8 @@ class DevicePolicy:
         """In gossip with a public policy: its decision for all devices, before any of them rests."""
         self.received: dict[str, float] = {}
         """On a client: the values that the policy has added for it in this round."""
+        self._work: tuple[Choice, dict[str, Floats]] | None = None
+        """On a tree or a ring: this device's latest choice, with the values that the policy has added."""
 
     @property
     def is_private(self) -> bool:
@@ -124,6 +127,36 @@ class DevicePolicy:
         choice = self.affordable_choice(round_, own, no_links, decided, decided.of(self._device), round_s)
         return choice, round_s
 
+    def choose_work(self, round_: int, own: Private) -> Choice:
+        """Return this device's choice on a tree or a ring; raises BadInput.
+
+        The policy is called once for each round, also for those that the device has missed.
+        """
+        decider, current = self.decider, self.decider.values
+        while decider.next_round <= round_:
+            found = decider.decide(self.state(decider.next_round, {self._device: own}), device=self._device)
+            self._work, decider.values = (found.of(self._device), decider.values), current
+        assert self._work is not None
+        return self._work[0]
+
+    def begin_work(self, round_: int, own: Private) -> Choice:
+        """Return the result of `choose_work` at the start of its round, and report its values in that."""
+        self.choose_work(round_, own)
+        assert self._work is not None
+        choice, self.decider.values = self._work
+        return choice
+
+    def first_round(self) -> tuple[float, float]:
+        """Return the harmonic mean of all first local steps, and this device's wait for the slowest [s].
+
+        No frame has announced them, but all devices know each other's budgets.
+        """
+        unspent = [Private(own.budget_j, energy_spent_j=0.0) for own in fleet(self._experiment)]
+        state = self.state(0, dict(enumerate(unspent)))
+        steps = Decider(self._experiment, self.limits).decide(state).local_steps
+        busy_s = steps * state.local_step_s
+        return harmonic_mean(steps[steps > 0].tolist() or [0]), float(busy_s.max() - busy_s[self._device])
+
     def _of_each(self, private: Mapping[int, Private], name: str) -> Floats:
         return np.array([getattr(private.get(d, Private()), name) for d in range(self._experiment.devices)])
 
@@ -161,12 +194,15 @@ class DevicePolicy:
         return self.decider.state_dict() | {
             "trained": list(self.trained),
             "num_samples": list(self._num_samples),
+            **({"work": [list(self._work[0]), self._work[1]]} if self._work else {}),
         }
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint."""
         self.decider.load_state_dict(state)
         self.trained = Private(*state["trained"])
+        if "work" in state:
+            self._work = Choice(*state["work"][0]), state["work"][1]
         # They are not sent again if a device has left meanwhile.
         self._num_samples = self._num_samples or tuple(state["num_samples"])
 

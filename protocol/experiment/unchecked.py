@@ -262,6 +262,16 @@ class UncheckedExperiment(Section):
         return self.policy.is_active or self.budget.recharges
 
     @property
+    def has_step_policy(self) -> bool:
+        """Whether a policy decides on a tree or a ring, where it sets the local work but no transmission."""
+        return is_custom(self.policy.kind) and self.aggregation.is_scheduled
+
+    @property
+    def announces_steps(self) -> bool:
+        """Whether local steps are chosen one round ahead, and frames carry `DeviceStats` with their mean."""
+        return self.training.is_adaptive or (self.has_step_policy and self.training.averaging == "normalised")
+
+    @property
     def may_decide_privately(self) -> bool:
         """Whether decisions may depend on values that only a device itself knows."""
         return is_custom(self.policy.kind) or self.budget.recharges
@@ -271,7 +281,8 @@ class UncheckedExperiment(Section):
         """Whether neighbours may depend on the round; protocol/topology/ then has them."""
         changes = self.graph.has_edges_by_round or self.graph.sleep_share > 0 or self.devices_leave
         changes |= self.graph.is_directed  # only the rows of a round have one-way links
-        return (changes or self.has_decisions) and self.aggregation.is_peer_to_peer
+        changes |= self.has_decisions and not self.has_step_policy
+        return changes and self.aggregation.is_peer_to_peer
 
     @property
     def has_plain_messages(self) -> bool:

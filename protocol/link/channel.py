@@ -48,7 +48,8 @@ def distorts_values(experiment: Experiment) -> bool:
     """Say whether values can arrive changed: by rounding, by analog noise or by accepted bit errors."""
     radio = experiment.radio
     accepts = radio.kind == "digital" and radio.bad_packets == "accept"
-    is_rounded = experiment.codec.kind != "float32" or is_custom(experiment.policy.kind)
+    chooses_bits = is_custom(experiment.policy.kind) and not experiment.has_step_policy
+    is_rounded = experiment.codec.kind != "float32" or chooses_bits
     return is_rounded or radio.kind == "analog" or accepts
 
 

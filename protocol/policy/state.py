@@ -68,7 +68,7 @@ class RoundState:
         self.num_devices = experiment.devices
         """Number of devices."""
         self.server = SERVER if experiment.aggregation.kind == "server" else None
-        """The device on which the server runs; None in gossip."""
+        """The device on which the server runs; None without one."""
         self.memory: dict[Any, Any] = {}
         """Numbers, arrays, lists and dicts that the policy keeps between rounds; checkpoints contain them."""
         self.reads_private = False

@@ -85,6 +85,8 @@ def assert_equal_time_and_energy(tables):
 def test_p1(tmp_path, commands):
     tables, printed = follow("p1", tmp_path, commands, SHORTER["p1"])
     assert_warnings_are_explained("p1", printed)
+    assert "--set aggregation.kind" not in printed
+    assert (DIFFERENCE + "Rising", 7.5) in tables["rising.tex"]
     assert (DIFFERENCE + "Ours", 7.5) in tables["ours.tex"]
     assert tables["energy.tex"][DIFFERENCE + "Ring", 6][0] < 0
 

@@ -71,6 +71,8 @@ def find_differences(runs: Sequence[Compared], advise: Callable[[Choices], str] 
             is_asked = key == "aggregation.kind" and all(
                 runs[k].experiment.aggregation.kind != "auto" for k in open_
             )
+            if is_asked and all(runs[k].experiment.aggregation.kind in str(open_[k]) for k in open_):
+                continue  # gossip has only bridged some rounds, and those runs warn of that themselves
             how = (
                 "falls back to another kind where it is impossible" if is_asked else "is chosen automatically"
             )

@@ -85,7 +85,7 @@ class ContendedLinks:
         tx_s, rx_s = np.zeros((2, self.experiment.devices))
         rng = stream(self.experiment.seed, Purpose.PLANNING, round_=rounds[0], attempt=2 + part)
         links_of_hops = np.split(np.arange(len(hops.receivers)), hops.starts[1:])
-        first_bits = STATS_BITS if self.experiment.training.is_adaptive else 0
+        first_bits = STATS_BITS if self.experiment.announces_steps else 0
         for draw in range(num_draws):
             round_, p = rounds[draw * len(rounds) // num_draws], losses[draw % len(losses)]
             for sender, links in zip(hops.senders.tolist(), links_of_hops, strict=True):

@@ -66,7 +66,7 @@ class Segmentation:
         """Split the model into frames of these layouts; scheduled: they are for a tree or a ring."""
         largest = max(layouts, key=lambda layout: layout.payload_bytes)
         num_packets = sum(layout.num_packets for layout in layouts)
-        each = HEADER_BITS + (STATS_BITS if experiment.training.is_adaptive else 0)
+        each = HEADER_BITS + (STATS_BITS if experiment.announces_steps else 0)
         per_packet = partial_mean_bits(has_stamps=experiment.codec.has_memory) if scheduled else 0
         sizes = Counter[int]()
         for layout in (section.layout for frame in layouts for section in frame.sections):

@@ -43,7 +43,7 @@ def create_allreduce(
     streams = allreduce_streams(experiment, layout, is_tree=isinstance(place, TreePosition))
     link = create_link(peers, radio, experiment, codec, streams=streams)
     buckets = _cut_model(place, layout, experiment, streams=streams)
-    chunks = _create_means(link, codec, buckets, place.members, x, adaptive=experiment.training.is_adaptive)
+    chunks = _create_means(link, codec, buckets, place.members, x, adaptive=experiment.announces_steps)
     if isinstance(place, TreePosition):
         # A window would save a small model no memory, and cost it further round trips.
         has_window = not is_small(experiment, layout)

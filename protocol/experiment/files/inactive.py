@@ -53,6 +53,7 @@ ALSO_IMPLIED: Mapping[str, dict[str, str | int]] = {
 """Settings that follow from a key, although it has an effect without them, as with an ideal radio."""
 IMPLIED_UNLESS: Mapping[str, tuple[dict[str, str | float], str, Wanted]] = {
     "aggregation.participation": ({"aggregation.kind": "server"}, "policy.kind", Not(("none",))),
+    "training.averaging": ({"training.local_steps": "adaptive"}, "policy.kind", Not(("none",))),
     "model.hidden": ({"model.kind": "mlp"}, "model.kind", ("tabular",)),
     "aggregation.outer_rate": ({"aggregation.correction": "outer"}, "aggregation.method", ("sparseloco",)),
     **dict.fromkeys(

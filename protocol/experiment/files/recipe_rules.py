@@ -222,8 +222,8 @@ RULES = (
         {"aggregation.outer_momentum": DELAYED_MOMENTUM},
     ),
     Rule(
-        "local steps are adaptive, with the fitted rule or another optimiser than `sgd`",
-        lambda e, _: e.training.is_fitted or e.training.optimiser != "sgd",
+        "a policy sets the local steps, or they are adaptive with the fitted rule or without `sgd`",
+        lambda e, _: e.has_step_policy or e.training.is_fitted or e.training.optimiser != "sgd",
         {"training.averaging": "plain"},
     ),
     Rule("`device.compute` is `wall`", lambda e, _: e.device.compute == "wall", {"runtime.clock": "paced"}),

@@ -470,6 +470,10 @@ LocalSteps: TypeAlias = Annotated[
     Annotated[int, Field(ge=0, le=1_000_000), Tag("number")] | Annotated[Literal["adaptive"], Tag("word")],
     NUMBER_OR_WORD,
 ]
+_UNEQUAL_STEPS = When(
+    "local_steps = adaptive or policy.kind = custom",
+    "local_steps = adaptive or aggregation.kind = tree|ring|auto",
+)
 
 
 class Training(Section):
@@ -492,7 +496,7 @@ class Training(Section):
     """Rule for adaptive local steps. `bound`: spread the budgets over all `rounds`, but take no more steps
     than the bound with the constants of `[theory]` allows. `fitted`: measure the drift in the first rounds,
     and choose the steps and up to `rounds` rounds so that the budgets are spent."""
-    averaging: Annotated[Literal["normalised", "plain"], When("local_steps = adaptive")] = "normalised"
+    averaging: Annotated[Literal["normalised", "plain"], _UNEQUAL_STEPS] = "normalised"
     """Whether updates are `normalised` by the number of local steps before mixing, or `plain` parameters are
     mixed. Normalised updates are as short as the weakest devices allow. With `plain` and the fitted rule, a
     weak device trains less often or leaves, unless the others need it as a relay."""

@@ -299,9 +299,7 @@ def plan_turns(
         return _with_downlink(analog, model, is_ideal=is_free) if server else analog
     modulation = permitted(radio, slowest)[0]
     bitmap_bits = layout.num_packets
-    side_bits = max(
-        STATS_BITS if experiment.training.is_adaptive else 0, bitmap_bits if radio.attempts > 1 else 0
-    )
+    side_bits = max(STATS_BITS if experiment.announces_steps else 0, bitmap_bits if radio.attempts > 1 else 0)
     turn_s = bare.frame_airtime_s(layout, modulation, side_bits=side_bits)
     turns = Turns(max_degree if radio.cast == "unicast" else 1, max_degree if radio.acknowledged else 0)
     if num_slots and experiment.links_change and experiment.aggregation.staleness_rounds:
@@ -353,7 +351,7 @@ def plan_scheduled_access(
     if radio.kind == "ideal":
         return links
     modulation, has_acks = permitted(radio, slowest)[0], radio.attempts > 1
-    scalar_bits = STATS_BITS if experiment.training.is_adaptive else 0
+    scalar_bits = STATS_BITS if experiment.announces_steps else 0
     side_bits = scalar_bits + partial_mean_bits(has_stamps=experiment.codec.has_memory) * layout.num_packets
     access = replace(
         links,

@@ -120,7 +120,7 @@ def has_room(experiment: Experiment) -> bool:
         and experiment.radio.kind != "ideal"
         and experiment.aggregation.kind != "none"
         and experiment.runtime.clock != "wall"
-        and not experiment.training.is_adaptive
+        and not (experiment.training.is_adaptive or experiment.has_step_policy)
         and not (experiment.aggregation.staleness_rounds or experiment.overlap_steps)
         and (experiment.device.frequency, experiment.device.compute) == ("fixed", "modelled")
     )

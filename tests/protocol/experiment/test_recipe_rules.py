@@ -18,6 +18,7 @@ from protocol.host.notes import note
 from protocol.stored.formats.settings import Release
 
 TABLE = {"data.kind": "table", "data.file": "rows.csv"}
+STEP_POLICY = {"aggregation.kind": "tree", "policy.kind": "tests.support.policies:fixed"}
 MLP = TABLE | {"model.kind": "mlp"}
 TEXT = {"data.kind": "text", "data.file": "book.txt"}
 RATE = "training.learning_rate"
@@ -55,6 +56,8 @@ CASES = [
     ({"data.kind": "leaf", "data.file": "users", "data.partition": "iid"}, {"data.partition": "iid"}),
     ({"data.kind": "leaf", "data.file": "users-{device}"}, {"data.partition": "iid"}),
     ({"method": "fedavg", "data.clients": "all"}, {"data.partition": "groups"}),
+    (STEP_POLICY, {"training.averaging": "plain"}),
+    (STEP_POLICY | {"training.averaging": "normalised"}, {"training.averaging": "normalised"}),
     ({"data.partition": "groups"}, {"data.min_samples_per_device": 1}),
     ({"data.partition": "groups", "data.min_samples_per_device": 8}, {"data.min_samples_per_device": 8}),
     (MLP | {"data.group": "person"}, {"data.test_by": "groups", "data.min_groups": 5}),
