@@ -104,6 +104,8 @@ class PolicyTrial:
     def check(self) -> None:
         """Raise BadInput for a decision that a run would refuse, and AssertionError if runs would differ."""
         kind = "with a server" if self._has_server else "in gossip"
+        if self._experiment.has_step_policy:
+            kind = "on a tree or a ring"
         for situation in SITUATIONS:
             if situation.absent and not self._can_isolate:
                 continue

@@ -107,7 +107,7 @@ class Gossip(Aggregator):
             row = self._radio.enter_round(round_)
             self._peers.begin_round(row.partners)
             self._arrived.expect({device: row.weights.get(device, 0.0) for device in row.partners})
-        elif self._radio.battery:
+        elif self._radio.policy and self._radio.policy.energy:
             self._radio.enter_round_alone(round_)
         elif self._radio.channel:
             self._radio.channel.begin_planned(round_)
@@ -153,7 +153,7 @@ class Gossip(Aggregator):
             if self._radio.is_out_of_time:
                 # It cannot send any more, and its neighbours wait until it announces that it leaves.
                 break
-        if self._radio.links_change or self._radio.battery:
+        if self._radio.links_change or (self._radio.policy and self._radio.policy.energy):
             self._radio.end_round()
         if self._radio.links_change:
             self._peers.end_round(self._radio.air_s)

@@ -121,6 +121,12 @@ def made(run, *, degree=2, schedules=(), **started):
             ["aggregation.kind=gossip"],
         ),
         (
+            'aggregation.kind = "tree"',
+            [{"schedules": ["tree"]}, {"schedules": ["tree", "gossip"]}],
+            ["tree", "gossip and tree"],
+            [],
+        ),
+        (
             'radio.access = "aloha"',
             [{"degree": 1}, {"degree": 3}],
             [0.5, 0.25],
