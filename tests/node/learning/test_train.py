@@ -287,7 +287,7 @@ def test_plain_averaging_keeps_local_steps():
     plain = Training(local_steps="adaptive", averaging="plain")
     (trainer, model), (other, fixed) = trainer_of(plain), trainer_of(Training())
     trainer.local_sgd(3, 7.0)
-    other.local_sgd(3, 7.0)
+    other.local_sgd(3)  # with fixed steps, the planner gives no mean
     assert torch.equal(model.x, fixed.x)
 
 

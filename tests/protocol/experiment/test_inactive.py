@@ -388,6 +388,9 @@ def test_effect_where_needs_are_met(key, other, value):
         settings |= {other: 4, "aggregation.cluster_rounds": 1}
     if (key, other) == ("radio.modulation", "radio.kind"):  # of the downlink
         settings["aggregation.kind"] = "server"
+    if (key, other) == ("training.averaging", "aggregation.kind"):
+        steps = {"local_steps": [1, 2, 1, 2]}
+        settings |= {"policy.kind": "tests.support.policies:fixed", "policy.options": steps}
     assert inactive(built(settings), key) is None
     assert outcome(settings, {key: OTHER[key]}) != outcome(settings)
 
