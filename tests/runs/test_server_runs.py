@@ -106,4 +106,4 @@ def test_running_statistics_are_the_mean_of_the_chosen_by_their_samples(hearsay,
     evaluating = {
         report["device"] for report in run.events("report") if report["round"] and report["metrics"]
     }
-    assert evaluating == {0, *chosen(experiment, 2)}  # each has a test set of its own
+    assert evaluating == {0, 1, 2}  # each has a test set of its own

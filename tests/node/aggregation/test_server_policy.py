@@ -173,8 +173,9 @@ def test_clients_with_parts_of_their_own_evaluate_only_the_model_of_this_round()
         "training": {"evaluate_every": 1},
         "policy": {"kind": "round_robin"},
     }
-    run = rehearse(experiment_of(rounds=2, aggregation=HALF | {"kind": "server"}, **sections))
-    assert [[d for d in range(4) if run.reports[d][k].metrics] for k in (0, 1)] == [[0, 1], [0, 2, 3]]
+    run = rehearse(experiment_of(rounds=3, aggregation=HALF | {"kind": "server"}, **sections))
+    evaluating = [[d for d in range(4) if run.reports[d][k].metrics] for k in range(3)]
+    assert evaluating == [[0, 1], [0, 2, 3], [0, 1, 2, 3]]
 
 
 def test_the_channel_obeys_the_power():
