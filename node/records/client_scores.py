@@ -1,7 +1,7 @@
 """The final scores of a model that all clients have in common, on test rows that have owners."""
 # See docs/decisions/0470-who-scores-which-test-rows.md
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from node.learning.source import Owners
 from node.learning.training import Trainer
@@ -24,7 +24,12 @@ def common_scores(experiment: Experiment, device: int, trainer: Trainer, owners:
     them reports the metrics of all rows together, which do not follow from those of the clients.
     """
     if experiment.scores_clients_centrally:
-        scores = [_score(experiment, part, trainer, owners) for part in _parts_of(experiment, device, owners)]
+        parts, attacking = _parts_of(experiment, device, owners), attackers(experiment)
+        tested = {
+            part: owners.rows[part] for part in parts if len(owners.rows[part]) and part not in attacking
+        }
+        metrics = dict(zip(tested, trainer.evaluate_each([*tested.values()]), strict=True)) if tested else {}
+        scores = [_score(experiment, part, owners, metrics.get(part, {})) for part in parts]
         size = max(1, MAX_CLIENTS_BYTES // max((len(pack(one)) for one in scores), default=1))
         for start in range(0, len(scores), size):
             yield Scored(device=device, clients=tuple(scores[start : start + size]))
@@ -44,13 +49,13 @@ def _parts_of(experiment: Experiment, device: int, owners: Owners) -> Sequence[i
     return [part for part in cluster if part >= first]
 
 
-def _score(experiment: Experiment, part: int, trainer: Trainer, owners: Owners) -> ClientScore:
-    rows, has_stand_ins = owners.rows[part], bool(experiment.data.clients)
+def _score(experiment: Experiment, part: int, owners: Owners, metrics: Mapping[str, float]) -> ClientScore:
+    has_stand_ins = bool(experiment.data.clients)
     return ClientScore(
         client=part - experiment.aggregation.num_base_stations * has_stand_ins,
         name=owners.names[part],
         device=None if has_stand_ins else part,
         num_samples=owners.num_train[part],
-        num_test=len(rows),
-        metrics=trainer.evaluate(rows) if len(rows) and part not in attackers(experiment) else {},
+        num_test=len(owners.rows[part]),
+        metrics=dict(metrics),
     )

@@ -1,11 +1,12 @@
 """Which networks are evaluated in large batches, and how large these are."""
 
+import numpy as np
 import pytest
 import torch
 from torch import nn
 
 from node.learning.model.evaluation_size import MAX_VALUES, largest_batch
-from node.learning.supervised import Classification
+from node.learning.supervised import Classification, Regression
 from node.learning.training import Trainer
 from node.workloads.models.build import build
 from protocol.data.labels import IGNORED
@@ -82,3 +83,17 @@ def test_batches_are_halved_until_they_fit(monkeypatch):
     assert trainer.evaluate() == pytest.approx(expected, rel=1e-6)
     assert sum(sizes) == 200
     assert max(sizes) > 20
+
+
+@pytest.mark.parametrize(("task", "num_outputs"), [(Classification(), 2), (Regression(), 1)])
+def test_many_clients_take_one_pass(task, num_outputs):
+    x, y = torch.randn(200, 8, generator=torch.Generator().manual_seed(0)), torch.arange(200) % 2
+    y = y if num_outputs > 1 else y.float()
+    model = build(Model(kind="mlp"), (8,), num_outputs, seed=1)
+    trainer = Trainer(model, share_of(x, y, x, y), Training(), task, seed=1, device=0)
+    subsets = np.split(np.random.default_rng(0).permutation(200), [1, *range(5, 200, 5)])
+    expected = [trainer.evaluate(rows) for rows in subsets]
+    sizes = []
+    model.module.register_forward_pre_hook(lambda _, inputs: sizes.append(len(inputs[0])))
+    assert list(trainer.evaluate_each(subsets)) == [pytest.approx(one, rel=1e-4) for one in expected]
+    assert sizes == [200]
