@@ -73,7 +73,8 @@ class SampleGradients:
             each, vars(p)["grad_sample"] = vars(p)["grad_sample"], None
             if each is None:  # the loss does not depend on it
                 each = p.new_zeros(len(batch.y), *p.shape)
-            factors.append((torch.cat(each) if isinstance(each, list) else each, self._inputs.pop(p, None)))
+            each = torch.cat(each) if isinstance(each, list) else each  # of several backward passes
+            factors.append((each.to(p.device), self._inputs.pop(p, None)))
         return loss.detach(), factors
 
     def _factorise(self, layer: nn.Linear, inputs: list[Tensor], gradients: Tensor) -> dict[Tensor, Tensor]:
