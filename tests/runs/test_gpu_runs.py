@@ -168,7 +168,9 @@ def compare_with_cpu(host, shell, case):
     assert events(there, "died") == []
     assert len(set(re.findall(rf"{TRAINS}(\d)", logs(there)))) >= 2  # a base station does not train
     assert not re.search(r"no checkpoint|Warning", logs(there))
-    here = train(host, shell, f"{case.replace('nccl', 'gloo')} resources.gpus=none")
+    here = train(
+        host, shell, f"{case.replace('nccl', 'gloo')} resources.gpus=none training.channels_last=false"
+    )
     assert TRAINS not in logs(here)
     [on_gpus], [on_cpu] = events(there, "started"), events(here, "started")
     assert (on_gpus["uses_gpus"], on_cpu["uses_gpus"], set(on_cpu["processors"])) == (True, False, {"cpu"})
