@@ -47,7 +47,7 @@ class SampleGradients:
             if x is not None:  # in float32, a tiny factor could underflow and hide a huge one
                 each, x = each.double(), x.nan_to_num(0.0, 0.0, 0.0).double()
             norm = vector_norm(each, dim=1)
-            norms.append(norm if x is None else norm * vector_norm(x, dim=1))
+            norms.append(norm if x is None else (norm * vector_norm(x, dim=1)).float())
             factors[k] = each, x
         scales = self._scales(vector_norm(torch.stack(norms), dim=0), task, batch.y)
         sums = (scales.to(each) @ each if x is None else (each.T * scales) @ x for each, x in factors)
