@@ -153,15 +153,19 @@ def run_curves(record: RunRecord, stored: Object) -> Object:
         for name, one in history.curves.items()
         if honest
     }
-    # Rounds lack the devices that have left, and score parts of the test set; the final results do neither.
-    finals = {"consensus": "consensus_distance", f"metrics/{record.score.name}": "score_mean"}
-    for name, field in finals.items() if stored.get("wall_s") == history.ended.wall_s else ():
-        if name in curves and isinstance(stored.get(field), float):
-            curves[name].mean[-1:] = stored[field]
     for name, series in history.error_curves.items():
         curves.setdefault(f"metrics/{name}", series.over(honest or [0], num_rounds))
     for name, series in history.mean_model_curves.items():
         curves[f"metrics/{MEAN_MODEL}{name}"] = series.over([0], num_rounds)
+    # A point may lack devices, score parts of the test set, or span many rounds; the final results do not.
+    finals = {
+        "consensus": "consensus_distance",
+        f"metrics/{record.score.name}": "score_mean",
+        f"metrics/{MEAN_MODEL}{record.score.name}": "mean_model_score",
+    }
+    for name, field in finals.items() if stored.get("wall_s") == history.ended.wall_s else ():
+        if name in curves and isinstance(stored.get(field), float):
+            curves[name].mean[-1:] = stored[field]
     return {name: _curve(curve, record) for name, curve in curves.items() if len(curve.rounds)}
 
 

@@ -19,7 +19,7 @@ from protocol.host.storage.files import atomic_file
 
 MIN_FRAME_NUMBERS = 4000
 """The share of each run in a file with very many."""
-_FOLDERS = re.compile(r"""(?:(?<=[\s"'(=\[])|(?<=\\n))/(?:[^/\s"\\]+/)+""")
+_FOLDERS = re.compile(r"""(?:(?<=[\s"'`(=\[])|(?<=\\n))/(?:(?:[\w-]+ +)*[^/\s"\\]+/)+""")
 """The folders of an absolute path in JSON. Errors and warnings contain some, and the file is passed on."""
 _STYLE = '<link rel="stylesheet" href="static/page.css">'
 _SCRIPT = '<script type="module" src="static/main.js"></script>'

@@ -15,7 +15,7 @@ import pytest
 from scipy.spatial.distance import pdist
 
 from coordinator.launch.launcher import ExternalLauncher
-from coordinator.results.log.events import Ended, MeanEvaluated
+from coordinator.results.log.events import CoordinatorLost, Ended, MeanEvaluated
 from hearsay.cli.compose_run import ComposeRun
 from hearsay.dashboard.html_file import write_html
 from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS
@@ -639,6 +639,24 @@ def test_scores_of_parts_are_marked_and_name_no_worst_device(browser, tmp_path):
     with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
         assert "on parts of the test set" in shown(page, "#curve-key")
         assert "Worst" not in shown(page, "#learning .reason")
+
+
+def test_curve_reaches_the_last_round_without_a_final_averaged_model(browser, tmp_path):
+    events = [
+        STARTED,
+        *rounds_of([0]),
+        MeanEvaluated(round=0, metrics={"accuracy": 0.25}, devices=3),
+        CoordinatorLost(rounds=1),
+        *rounds_of([1]),
+        *rounds_of([2], accuracy=0.75),
+        Ended(how="finished", rounds=(3, 3, 3), wall_s=1),
+    ]
+    write_run(tmp_path, events)
+    write_html(tmp_path, tmp_path / "page.html")
+    with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
+        assert headline_score(page) == 0.75
+        assert plotted(page, "score") == [[[1, 3], [0.25, 0.75]]]
+        assert "the last point is the mean over devices" in shown(page, "#curve-key")
 
 
 def test_seven_tabs(browser, serve, tmp_path):

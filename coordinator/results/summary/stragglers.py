@@ -58,7 +58,9 @@ def waiting_of(run: History, experiment: Experiment) -> Waiting | None:
     training = experiment.training
     if experiment.is_evaluation or not run.num_reports or not (started.at_sites or training.is_timed):
         return None
-    times = _times(run)
+    pids = [pid for pid in run.pids if pid]
+    take_turns = not started.at_sites and len(set(pids)) < len(pids)
+    times = {d: _time_of(d, one, take_turns) for d, one in enumerate(run.devices) if one.num_rounds}
     note = (
         f"training.local_wall_s = {training.local_wall_s:g}: the number of local steps depends on the speed "
         "of each device, so this run does not repeat bit for bit"
@@ -90,7 +92,6 @@ def stragglers_of(run: History, experiment: Experiment, waiting: Waiting | None)
     Devices are compared by the local steps that the settings give them. A device is therefore not slower
     because it was sampled more often, slept less, or stood in for larger clients.
     """
-    times = _times(run)
     samples = enumerate(run.started.num_samples)
     steps = {d: experiment.training.steps_per_round(n) for d, n in samples if run.devices[d].local_steps}
     simulated = _slow_in_simulation(run, experiment, steps)
@@ -101,15 +102,14 @@ def stragglers_of(run: History, experiment: Experiment, waiting: Waiting | None)
             "long in simulated time as those of the median device"
         )
     delays = {k for k, fault in enumerate(experiment.fault) if fault.kind in ("slow", "pause")}
-    delayed = [d for d in times if run.devices[d].faults & delays]
+    delayed = [d for d, one in enumerate(run.devices) if one.faults & delays]
     if delayed:
         findings.append(f"an injected fault has delayed {name_devices(delayed)} in wall-clock time")
     on_host: tuple[int, ...] = ()
-    work_wall_s = {d: steps[d] * times[d].train_wall_s / times[d].local_steps for d in steps}
     if waiting and run.started.at_sites:
         on_host = waiting.slow_devices
         findings += waiting.findings
-    elif gap := _find_gap(work_wall_s, times):
+    elif gap := _slow_on_host(run, steps):
         on_host = tuple(gap.slow)
         findings.append(str(gap))
     devices = tuple(sorted({*simulated, *delayed, *on_host}))
@@ -128,10 +128,18 @@ def _slow_in_simulation(run: History, experiment: Experiment, steps: Mapping[int
     return {d: own_s / usual_s for d, own_s in air_s.items() if own_s >= SLOW_RATIO * usual_s > 0}
 
 
-def _times(run: History) -> dict[int, DeviceTime]:
-    pids = [pid for pid in run.pids if pid]
-    take_turns = not run.started.at_sites and len(set(pids)) < len(pids)
-    return {d: _time_of(d, one, take_turns) for d, one in enumerate(run.devices) if one.num_rounds}
+def _slow_on_host(run: History, steps: Mapping[int, int]) -> _Gap | None:
+    """Return the devices whose steps take long in wall-clock time.
+
+    Waiting for the turns of a worker's other devices counts too, since a straggler must explain most of it.
+    """
+    times, work_wall_s = {}, {}
+    for device, num_steps in steps.items():
+        own = _time_of(device, run.devices[device], take_turns=False)
+        work_wall_s[device] = num_steps * own.train_wall_s / own.local_steps
+        # Nobody waits for a device in the rounds in which it rests.
+        times[device] = own.model_copy(update={"rounds": own.local_steps // num_steps})
+    return _find_gap(work_wall_s, times)
 
 
 def _stages(totals: DeviceTotals) -> dict[str, float]:

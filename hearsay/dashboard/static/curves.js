@@ -15,10 +15,16 @@ import { byId, fill, html, svg } from "./dom.js";
 import { sampleOf } from "./lines.js";
 
 const isAveraged = (key) => key.startsWith(METRICS + MEAN_MODEL);
-/** Devices that finish without a coordinator cannot form the averaged model, but do evaluate their own. */
-const isCut = (run, key) =>
-  isAveraged(key) && key in (run?.curves ?? {}) && run.status === "finished" &&
-  run.summary?.mean_model_score === null;
+
+/**
+ * Return the curve whose last point ends that of the averaged model, if the run finished without a coordinator.
+ * Devices then evaluate only their own models, whose mean is the result of the run.
+ */
+function endOf(run, key) {
+  const isCut = isAveraged(key) && run?.curves[key] && run.status === "finished" &&
+    run.summary?.mean_model_score === null;
+  return isCut ? run.curves[key.replace(MEAN_MODEL, "")] : undefined;
+}
 
 /** compared: {label, style, run} of each line; run is undefined until it has arrived. */
 export function drawCurves(run, compared, view, redraw) {
@@ -33,15 +39,8 @@ export function drawCurves(run, compared, view, redraw) {
       if (!curve?.[axis]) return [];
       const band = isAlone && key !== "consensus" && !isAveraged(key) ? [curve.low, curve.high] : null;
       const name = isAlone ? (isAveraged(key) ? "averaged model" : "mean") : label + remark;
-      const line = { label: name, style, x: curve[axis], y: curve.mean, band };
-      const own = one.curves[key.replace(MEAN_MODEL, "")];
-      if (!isCut(one, key) || !own) return line;
-      return [line, {
-        label: `${label} (mean over devices)`,
-        style,
-        x: own[axis].slice(-1),
-        y: own.mean.slice(-1),
-      }];
+      const valuesOf = (column) => [...curve[column], ...(endOf(one, key)?.[column].slice(-1) ?? [])];
+      return { label: name, style, x: valuesOf(axis), y: valuesOf("mean"), band };
     });
   const markOf = (key) => {
     const own = run.curves[key];
@@ -85,8 +84,8 @@ function drawKey(run, compared, key, axis, isTogether) {
       ]
       : compared.map(({ label, style, run: one }) => html("span", {}, sampleOf(style), label + lacks(one))),
     block > 1 && html("span", {}, `each point is the mean of ${block} rounds`),
-    compared.some(({ run: one }) => isCut(one, key)) &&
-      html("span", {}, "the averaged model was not evaluated to the end; the dot is the mean over devices"),
+    compared.some(({ run: one }) => endOf(one, key)) &&
+      html("span", {}, "without a final averaged model, the last point is the mean over devices"),
     !isTogether && isAveraged(key) && html("span", {}, NOT_TOGETHER),
   );
 }

@@ -43,6 +43,8 @@ export function drawHeader(index, shown, run, connection, wanted) {
 function progress(run) {
   const { devices_lost: lost = [], devices_absent: absent = [], devices_left: left = [] } = run.summary ?? {};
   const isFinished = run.status === "finished" && run.reading === null;
+  // Stored summaries of release 0.10 call a failed run valid.
+  const isValid = run.valid && run.reading === null && run.status !== "failed";
   const numPresent = run.devices.length - lost.length - absent.length;
   const all = plural(run.devices.length, "device");
   // Budgets and early stopping finish a run before its planned rounds, which may then be any large number.
@@ -54,7 +56,7 @@ function progress(run) {
     numPresent === run.devices.length ? all : `${numPresent} of ${all}`,
     left.length > 0 && `${count(left.length)} exhausted ${left.length > 1 ? "their budgets" : "its budget"}`,
     run.clients && plural(run.clients, "client"),
-    run.valid && run.reading === null && (isFinished ? "valid" : "valid so far"),
+    isValid && (isFinished ? "valid" : "valid so far"),
     run.reading !== null && `${Math.floor(100 * run.reading)} % of the log read`,
   ].filter(Boolean).join(" · ");
 }

@@ -46,6 +46,22 @@ def test_slow_hosts(train, slow):
     assert (found.devices, found.simulated) == (slow, ())
 
 
+@pytest.mark.parametrize(("train", "slow"), [([1.0, 6.0, 1.0, 1.0], (1,)), ([1.0, 1.6, 1.0, 1.0], ())])
+def test_slow_device_among_those_that_take_turns(train, slow):
+    """Containers also have equal process ids."""
+    assert stragglers(train, {}, pids=dict.fromkeys(range(4), 7), link_s=3.0).devices == slow
+
+
+def test_one_slow_round_of_a_device_that_mostly_rests_makes_no_straggler():
+    def train(round_):
+        return [1.0, 3.0 * (round_ == 0), 1.0, 1.0]
+
+    def steps(round_):
+        return [10, 10 * (round_ == 0), 10, 10]
+
+    assert stragglers(train, {}, steps=steps, link_s=1.0).devices == ()
+
+
 def test_device_that_stood_in_for_larger_clients_is_no_straggler():
     settings = {"aggregation": {"kind": "server"}, "data": {"clients": 40}, "training": {"local_epochs": 1}}
     assert stragglers([1.0, 5.0, 1.0, 1.0], settings, steps=[2, 10, 2, 2]).devices == ()

@@ -9,7 +9,8 @@ from math import inf, nan
 import numpy as np
 import pytest
 
-from coordinator.results.log.events import CoordinatorLost, Died, Ended, Left, Returned
+from coordinator.results.history import thinning
+from coordinator.results.log.events import CoordinatorLost, Died, Ended, Left, MeanEvaluated, Returned
 from hearsay.dashboard import timeline
 from hearsay.dashboard.html_file import embedded
 from hearsay.dashboard.stage_times import STAGES, StageTimes
@@ -238,6 +239,16 @@ def test_simulated_times_of_a_round(tmp_path):
         {name: of[0] for name, of in frame["air_s"].items()} for frame in shown(tmp_path)["frames"]
     ]
     assert of_device_0 == [{"train": 1, "send": 0.5, "wait": 2.5}, {"train": 2, "send": 0.5, "wait": 0.5}]
+
+
+def test_long_curve_of_the_averaged_model_ends_at_its_final_score(tmp_path, monkeypatch):
+    monkeypatch.setattr(thinning, "MAX_POINTS", 2)
+    events = [STARTED]
+    for k in range(4):
+        events += [*rounds_of([k]), MeanEvaluated(round=k, metrics={"accuracy": k / 4}, devices=3)]
+    write_run(tmp_path, [*events, Ended(how="finished", rounds=(4, 4, 4), wall_s=1)])
+    (tmp_path / "summary.json").write_text(json.dumps({"wall_s": 1.0, "mean_model_score": 0.75}))
+    assert shown(tmp_path)["curves"]["metrics/mean_model_accuracy"]["mean"] == [0.125, 0.75]
 
 
 def test_faults_outages_and_a_stop_are_events(tmp_path):

@@ -30,6 +30,13 @@ def test_files_lose_their_folders(tmp_path):
     assert documents["runs"]["a"]["invalid_reason"].endswith(error.replace("/home/ann", "…"))
 
 
+def test_folders_with_spaces_are_removed_from_errors(tmp_path):
+    error = "`/Users/Ann Lee/my runs/rows.csv` has no and/or; see /Users/Ann Lee/logs"
+    write_run(tmp_path, [STARTED, Ended(how="failed", rounds=(0, 0, 0), wall_s=1, failure=error)])
+    reason = json.loads(embedded(tmp_path))["runs"]["."]["invalid_reason"]
+    assert reason == "the run failed: `…/rows.csv` has no and/or; see …/logs"
+
+
 def test_no_secrets(tmp_path):
     for name in "ab":
         write_run(tmp_path / name, [STARTED])
