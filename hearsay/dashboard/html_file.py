@@ -21,6 +21,8 @@ MIN_FRAME_NUMBERS = 4000
 """The share of each run in a file with very many."""
 _FOLDERS = re.compile(r"""(?:(?<=[\s"'`(=\[])|(?<=\\n))/(?:(?:[\w-]+ +)*[^/\s"\\]+/)+""")
 """The folders of an absolute path in JSON. Errors and warnings contain some, and the file is passed on."""
+_QUOTED_FOLDERS = re.compile(r'(?<==)%2F[^,/"]*%2F')
+"""The same in the id of a run whose sweep varies a file."""
 _STYLE = '<link rel="stylesheet" href="static/page.css">'
 _SCRIPT = '<script type="module" src="static/main.js"></script>'
 
@@ -55,7 +57,14 @@ def embedded(folder: Path) -> bytes:
             sweep.advance(inf)
             sweeps[id_] = sweep.document(id_)
     documents = encode({"index": catalogue.index(), "runs": runs, "frames": frames, "sweeps": sweeps})
-    return _FOLDERS.sub("…/", documents.decode()).encode()
+    return _without_folders(documents.decode()).encode()
+
+
+def _without_folders(documents: str) -> str:
+    """Return JSON without the folders of absolute paths. Those in ids are numbered, so ids stay distinct."""
+    numbers: dict[str, int] = {}
+    text = _QUOTED_FOLDERS.sub(lambda found: f"…{numbers.setdefault(found[0], len(numbers) + 1)}…", documents)
+    return _FOLDERS.sub("…/", text)
 
 
 def _page(documents: str) -> str:

@@ -37,6 +37,16 @@ def test_folders_with_spaces_are_removed_from_errors(tmp_path):
     assert reason == "the run failed: `…/rows.csv` has no and/or; see …/logs"
 
 
+def test_runs_of_a_sweep_over_files_lose_their_folders(tmp_path):
+    for ward in ("north", "south"):
+        write_run(tmp_path / f"data.file=%2Fhome%2Fann%2F{ward}%2Frows.csv,seed=1", [STARTED])
+    text = embedded(tmp_path)
+    assert b"%2Fann" not in text
+    documents = json.loads(text)
+    ids = {run["id"] for run in documents["index"]["runs"]}
+    assert ids == documents["runs"].keys() == {f"data.file=…{k}…rows.csv,seed=1" for k in (1, 2)}
+
+
 def test_no_secrets(tmp_path):
     for name in "ab":
         write_run(tmp_path / name, [STARTED])
