@@ -4,8 +4,10 @@ import multiprocessing
 import os
 import random
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from math import inf
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -136,6 +138,19 @@ def test_readers_use_no_connection_of_the_device(train):
     with one, other:
         _, num_reads = train(lambda k: noise(k * one.send(b"?")), is_ahead=True)
         assert len(other.recv(1000)) == num_reads == 2 * 7 * 4
+
+
+def test_readers_that_wait_for_a_thread_of_the_device_are_given_up(train, monkeypatch):
+    monkeypatch.setattr(read_ahead, "PATIENCE", 0.1)
+    monkeypatch.setattr("torch.utils.data._utils.MP_STATUS_CHECK_INTERVAL", 0.1)
+    loaders = Mock(wraps=read_ahead.DataLoader)
+    monkeypatch.setattr(read_ahead, "DataLoader", loaders)
+    with ThreadPoolExecutor(1) as HIDDEN["pool"]:
+        ahead, alone = (
+            train(lambda k: HIDDEN["pool"].submit(noise, k).result(), is_ahead=one) for one in (True, False)
+        )
+    assert ahead == alone
+    assert loaders.call_count == 1  # not again in the second round
 
 
 def test_unreadable_sample_is_named(train):
