@@ -18,7 +18,7 @@ TOLERANCE = 1e-3
 
 
 class _Decisions(dict[str, bool]):
-    """The result of the trial for each architecture in this process."""
+    """The result of the trial for each architecture and shape of images in this process."""
 
 
 def takes_channels_last(experiment: Experiment, model: FlatModel, samples: SampleSource) -> bool:
@@ -29,23 +29,23 @@ def takes_channels_last(experiment: Experiment, model: FlatModel, samples: Sampl
         return False
     if not any(isinstance(layer, nn.Conv2d) for layer in model.module.modules()):
         return False
-    decisions, architecture = once(_Decisions), repr(model.module)
+    x = samples.batch(torch.arange(1)).x  # on each device, since reading may change a data set
+    if not (isinstance(x, torch.Tensor) and x.ndim == 4 and x.is_floating_point()):
+        return False
+    decisions, architecture = once(_Decisions), f"{model.module!r} {x.shape}"
     if architecture not in decisions:
         variables = find_variables(())
         write_variables(copy_variables(variables))  # only one device of a worker gets here
         try:
             with seeded(experiment.seed):
-                decisions[architecture] = _passes_trial(model.module, samples)
+                decisions[architecture] = _passes_trial(model.module, x)
         finally:
             write_variables(variables)
     return decisions[architecture]
 
 
-def _passes_trial(module: nn.Module, samples: SampleSource) -> bool:
+def _passes_trial(module: nn.Module, x: torch.Tensor) -> bool:
     """Say whether a copy of a module evaluates channels-last images as usual ones, and can train on them."""
-    x = samples.batch(torch.arange(1)).x
-    if not (isinstance(x, torch.Tensor) and x.ndim == 4 and x.is_floating_point()):
-        return False
     # Random images let all devices decide alike.
     images = torch.randn(2, *x.shape[1:], dtype=x.dtype, generator=torch.Generator().manual_seed(0))
     try:

@@ -2,7 +2,10 @@
 
 import numpy as np
 import pytest
+import torch
 
+from node.learning.supervised import MultiLabel, Regression
+from node.learning.task import Samples
 from protocol.components.loader import explain_custom_error
 from tests.support.rehearsal import experiment_of, rehearse, seen
 
@@ -75,6 +78,15 @@ def test_later_error_names_the_setting(experiment_with):
     with pytest.raises(RuntimeError, match="view size") as raised:
         rehearse(experiment_with("x.view(-1, 108) if self.training and self.calls == 4 else x.flatten(1)"))
     assert explain_custom_error(raised.value).endswith("set training.channels_last = false")
+
+
+@pytest.mark.parametrize(("kind", "loss"), [(MultiLabel, "capped_loss"), (Regression, "loss")])
+def test_outputs_for_each_pixel_are_compared_with_flat_labels(kind, loss):
+    model, task = torch.nn.Conv2d(3, 2, 1), kind()
+    batch = Samples(torch.arange(96.0).view(2, 3, 4, 4).sin(), torch.arange(64.0).view(2, 32) % 2)
+    usual = getattr(task, loss)(model, batch)
+    task.channels_last = True
+    torch.testing.assert_close(getattr(task, loss)(model, batch), usual)
 
 
 @pytest.mark.processes
