@@ -58,8 +58,9 @@ class SampleGradients:
         limits = self._clip_norm / (norms + 1e-6)
         if isinstance(task, Classification) and (weights := task.class_weights) is not None:
             # A weighted gradient w g becomes clip(g) w / largest; clipping w g would undo the weights.
-            limits = limits.minimum((label_weights(y, weights) * limits).clamp(max=1) / weights.max())
-        return limits.nan_to_num(0.0).clamp(0, 1)
+            by_class = (label_weights(y, weights) * limits).clamp(max=1) / weights.max()
+            return limits.minimum(by_class).nan_to_num(0.0).clamp(min=0)
+        return limits.nan_to_num(0.0).clamp(max=1)
 
     def _backward(self, task: Task, batch: Samples) -> tuple[Tensor, list[tuple[Tensor, Tensor | None]]]:
         """Return the mean loss, and for each parameter the two factors, or the gradients and None."""

@@ -32,9 +32,9 @@ def write_table(file, **sizes):
     return file
 
 
-def weighted_task():
+def weighted_task(factor=1):
     task = Classification()
-    task.class_weights = WEIGHTS
+    task.class_weights = factor * WEIGHTS
     return task
 
 
@@ -90,13 +90,14 @@ def test_loss_is_a_mean_over_labels():
 
 
 @pytest.mark.parametrize("clip_norm", [0.01, 1.5, 100])
-def test_private_steps_weight_the_clipped_gradients(clip_norm):
+@pytest.mark.parametrize("factor", [1, 0.1])
+def test_private_steps_weight_the_clipped_gradients(clip_norm, factor):
     with seeded(0):
         gradients = SampleGradients(torch.nn.Linear(4, 3, bias=False), clip_norm)
         batch = Samples(torch.randn(6, 4), torch.arange(6) % 3)
     clipped = [gradients.clipped_sums(Classification(), batch.rows(slice(k, k + 1)))[1][0] for k in range(6)]
     expected = sum(one * WEIGHTS[y] / 8 for one, y in zip(clipped, batch.y, strict=True))
-    torch.testing.assert_close(gradients.clipped_sums(weighted_task(), batch)[1][0], expected)
+    torch.testing.assert_close(gradients.clipped_sums(weighted_task(factor), batch)[1][0], expected)
 
 
 @pytest.mark.parametrize(
