@@ -19,7 +19,8 @@ from coordinator.results.log.event_log import (
     read_events,
     read_lines,
 )
-from coordinator.results.log.events import EVENT, Left
+from coordinator.results.log.events import EVENT, Left, Transferred
+from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.thinning import thin
 from coordinator.results.sink import metrics_by_round
 from protocol.errors import BadInput
@@ -138,6 +139,16 @@ def test_death_while_log_rolls(tmp_path):
     write_log(tmp_path, [NUM_EVENTS])
     assert rounds(read_events(tmp_path)) == list(range(NUM_EVENTS + 1))
     assert files(tmp_path) == ["events.jsonl", *(f"events/00000{k}.jsonl.gz" for k in (1, 2, 3))]
+
+
+def test_recovery_keeps_the_lines_that_a_resume_has_counted(tmp_path):
+    events = [Transferred(devices={0: CoordinatorBytes(1)}), left(0)] * 2
+    lines = [event.model_dump_json().encode() + b"\n" for event in events]
+    (tmp_path / "events").mkdir()
+    (tmp_path / "events/000001.jsonl").write_bytes(b"".join(lines))
+    with EventLog.create(tmp_path, Log(keep_every=10)):
+        pass
+    assert list(read_lines(tmp_path)) == lines
 
 
 def test_rolling_log_stays_locked(tmp_path):
