@@ -162,7 +162,10 @@ def _needs_unused_links(experiment: Experiment) -> bool:
     sends_between_rounds = experiment.has_collective_calls or experiment.has_late_devices
     chooses_among_all = experiment.has_decisions or experiment.aggregation.method == "sparseloco"
     fits_worst_link = experiment.radio.rate == "adaptive" and not mean_snrs_vary(experiment)
-    return sends_between_rounds or chooses_among_all or fits_worst_link or experiment.training.is_fitted
+    # A device that returns, or whose site lacks its model, gets one over any link.
+    needs_donors = experiment.runtime.site_files == "local" or any(f.kind == "kill" for f in experiment.fault)
+    is_fitted = experiment.training.is_fitted
+    return sends_between_rounds or chooses_among_all or fits_worst_link or needs_donors or is_fitted
 
 
 def _has_same_edges(topology: Topology, rounds: list[Links], experiment: Experiment) -> bool:

@@ -38,7 +38,16 @@ def test_graph_has_the_links_of_the_rounds_and_the_slots_of_all_pairs(settings):
     assert (network.max_degree, network.num_slots) == (99, 100)
 
 
-@pytest.mark.parametrize("setting", ["aggregation.final_average=true", "radio.rate=adaptive", "rounds=41"])
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "aggregation.final_average=true",
+        "radio.rate=adaptive",
+        "rounds=41",
+        "runtime.site_files=local",
+        'fault=[{kind="kill", devices=[1], round=1}]',
+    ],
+)
 def test_runs_that_may_use_other_links_keep_all_pairs(setting, monkeypatch):
     monkeypatch.setattr(changing, "MAX_ROUNDS", 40)
     assert links_of(large(*PAIRS, setting))[0].number_of_edges() == comb(100, 2)
