@@ -39,7 +39,7 @@ from protocol.wire.messages.from_coordinator import (
     Start,
     Welcome,
 )
-from protocol.wire.messages.from_device import Done, Failed, Ready, Report, Routes
+from protocol.wire.messages.from_device import Done, Failed, Ready, Report, Routes, Scored
 
 _LOGGED = (Report, Scheduled, Routes, DeviceDied, ResetCorrections, Done, Failed)
 """Messages that are stored as they are, since they contain neither keys nor relay tickets."""
@@ -138,7 +138,8 @@ class SiteLog:
             self._ready = message
         if self._descriptor is None:
             return
-        if isinstance(message, _LOGGED):
+        # A site is one client, and others may get its log, so that has no names or scores of its groups.
+        if isinstance(message, _LOGGED) or (isinstance(message, Scored) and not self._is_site):
             packed = pack(message)
         elif isinstance(message, DeviceReturned):
             packed = message.model_dump_json(

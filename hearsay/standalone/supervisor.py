@@ -26,7 +26,7 @@ from protocol.experiment.base.site_files import of_device
 from protocol.host.notes import warn
 from protocol.wire.messages.base import PROTOCOL_VERSION, Message, Working
 from protocol.wire.messages.from_coordinator import DeviceDied, Neighbour, News, Schedule, Start, Welcome
-from protocol.wire.messages.from_device import Done, Failed, Gains, Ready, Report
+from protocol.wire.messages.from_device import Done, Failed, Gains, Ready, Report, Scored
 from protocol.wire.presence import Introduction, Starter
 
 QUIET_WALL_S = 2.0
@@ -283,8 +283,8 @@ class Standalone:
             with self.thread.locked(changes=True) as state:
                 state.reset_corrections()
 
-    def send_last(self, message: Done | Failed) -> bool:
-        """Log the message with which the device ends."""
+    def send_last(self, message: Scored | Done | Failed) -> bool:
+        """Log a message that follows the rounds."""
         return self.send(message)
 
     def wait_for_bye(self, done: Done, attend: Callable[[], object] = tuple) -> None:

@@ -81,6 +81,7 @@ from protocol.wire.messages.from_device import (
     Ready,
     Rejoin,
     Report,
+    Scored,
     Waiting,
 )
 from protocol.wire.summary_pieces import in_pieces
@@ -652,8 +653,8 @@ class Control:
         line = pack(self.gate.release(message))
         return self._send([line, payload] if payload else [line])
 
-    def send_last(self, message: Done | Failed) -> bool:
-        """Send the message with which the device ends, or leave it to a new coordinator."""
+    def send_last(self, message: Scored | Done | Failed) -> bool:
+        """Send a message that follows the rounds, or leave it to a new coordinator."""
         self._is_amid_rounds = False
         self._build_reports()
         line = pack(self.gate.release(message))

@@ -10,7 +10,7 @@ from typing import Protocol
 from protocol.data.schema import DataSummary, Schema
 from protocol.wire.messages.base import Message, Working
 from protocol.wire.messages.from_coordinator import ChangeAddress, News, Schedule, Start, Welcome
-from protocol.wire.messages.from_device import Done, Failed, Gains, Ready, Report
+from protocol.wire.messages.from_device import Done, Failed, Gains, Ready, Report, Scored
 
 
 class Startup(Protocol):
@@ -100,8 +100,8 @@ class ReportSink(Protocol):
     def send(self, message: Message) -> bool:
         """Pass on any other message of the device; False if it was dropped."""
 
-    def send_last(self, message: Done | Failed) -> bool:
-        """Pass on the message with which the device ends."""
+    def send_last(self, message: Scored | Done | Failed) -> bool:
+        """Pass on a message that follows the rounds; like a report, it outlasts a lost coordinator."""
 
     def wait_for_bye(self, done: Done, attend: Callable[[], object] = tuple) -> None:
         """Pass on Done, and wait until no neighbour needs this device; attend: is called meanwhile."""

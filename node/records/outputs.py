@@ -221,13 +221,13 @@ class Reporter:
     def send_final(self, metrics: dict[str, float]) -> None:
         """Send final scores that the last report has lacked."""
         self.latest.update(metrics)
-        self._control.send(
+        self._control.send_last(
             Scored(device=self._welcome.device, **dict(self._evaluation(metrics, is_last=True)))
         )
 
     def send_common(self, scores: Scored) -> None:
         """Send scores of a model that all clients have in common."""
-        self._control.send(scores)
+        self._control.send_last(scores)
 
     def _evaluation(self, metrics: dict[str, float], *, is_last: bool = False) -> Evaluation:
         return Evaluation(metrics=self._fitting(metrics), classes=self._classes(metrics, is_last=is_last))

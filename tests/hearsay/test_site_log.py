@@ -23,7 +23,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.graph import Graph
 from protocol.experiment.sections.learning import Training
 from protocol.wire.messages.from_coordinator import DeviceDied, DeviceReturned, Welcome
-from protocol.wire.messages.from_device import Done, Failed
+from protocol.wire.messages.from_device import ClientScore, Done, Failed, Scored
 from tests.support.builders import make_link, make_neighbour, make_ready, make_report, make_start
 
 RING = Experiment(devices=3, rounds=20, graph=Graph(kind="ring"))
@@ -91,6 +91,15 @@ def merged(*folders):
 
 def events(run, *kinds):
     return [event for event in read_events(run.folder) if event.kind in kinds]
+
+
+@pytest.mark.parametrize("is_site", [False, True])
+def test_only_ranks_log_the_scores_of_their_clients(tmp_path, is_site):
+    ann = ClientScore(client=0, name="ann", device=None, num_samples=9, num_test=3, metrics={"accuracy": 0.5})
+    news = [Scored(device=0, clients=(ann,))]
+    folders = [process(tmp_path, k, news=news * (k == 0), is_site=is_site) for k in range(3)]
+    assert ('"ann"' in log_of(folders[0]).read_text()) != is_site
+    assert merged(*folders).clients["name"].tolist() == ([] if is_site else ["ann"])
 
 
 def test_sites_give_the_results_that_a_coordinator_recorded(whole_run, tmp_path):

@@ -18,7 +18,7 @@ from coordinator.results.summary.summary import summarise
 from hearsay.sweeps.analysis.curves import read_curves
 from hearsay.sweeps.analysis.export import write_tables
 from node.workloads.data.datasets import open_all
-from tests.support.runs import events
+from tests.support.runs import alive, events, wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -202,3 +202,18 @@ def test_all_rows_are_scored_if_most_have_no_owner(study):
     assert run.clients.empty
     assert run.devices["accuracy"].count() == 6
     assert not any("leave out" in line for line in run.summary.warnings)
+
+
+def test_scores_of_clients_outlast_the_coordinator(study, hold, hearsay, shell, tmp_path):
+    hold.after(2)
+    run = hearsay(tmp_path / "experiment.toml", "method=fedavg", "transport.kind=zmq", "devices=2")
+    pids = run.wait_for_round(2)
+    run.process.kill()
+    run.process.wait()
+    hold.release()
+    wait_until(lambda: not alive(pids))
+    code, _, stderr = shell("report", run.out, "--no-figure")
+    assert code == 0, stderr
+    ended = api.load(run.out)
+    assert ended.clients["num_test"].sum() == 79
+    assert ended.summary.score_worst == ended.clients["accuracy"].min()

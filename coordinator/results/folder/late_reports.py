@@ -7,7 +7,7 @@ from coordinator.results.folder.run_folder import RunFolder, has_living_devices
 from coordinator.results.log.events import CoordinatorLost, Ended, Finished, Left, closing_events, sum_by_way
 from protocol.errors import FrameError
 from protocol.host.storage.unsent import UNSENT, take_unsent
-from protocol.wire.messages.from_device import Done, Report, from_device
+from protocol.wire.messages.from_device import Done, Report, Scored, from_device
 
 
 def add_late_reports(path: Path) -> None:
@@ -35,6 +35,8 @@ def add_late_reports(path: Path) -> None:
             match message:
                 case Report():
                     rounds.add(message, line, sample)
+                case Scored():
+                    folder.record(message)
                 case Done(was_stopped=False) if folder.experiment.has_script and device not in finished:
                     folder.record(Finished(device=device, rounds=message.rounds, epochs=message.epochs))
                     rounds.lose(device)

@@ -18,7 +18,7 @@ from protocol.stored.rank import Rank, read_rank, run_of_rank
 from protocol.stored.site import SITE, SITE_LOG
 from protocol.stored.version import check_format, refuse_newer
 from protocol.wire.messages.from_coordinator import DeviceDied
-from protocol.wire.messages.from_device import Done, Failed, Report, consensus_sample_size
+from protocol.wire.messages.from_device import Done, Failed, Report, Scored, consensus_sample_size
 
 _NOT_MERGED = ("routes", "device_returned", "reset_corrections")
 """Kinds of logged messages for which a run folder has no event."""
@@ -30,7 +30,9 @@ class Entry(BaseModel):
     """A line of a log."""
 
     wall_s: FiniteFloat
-    message: Annotated[Report | Scheduled | DeviceDied | Done | Failed | Trimmed, Field(discriminator="kind")]
+    message: Annotated[
+        Report | Scored | Scheduled | DeviceDied | Done | Failed | Trimmed, Field(discriminator="kind")
+    ]
     sample: str = ""
     stopped: bool = False
 
@@ -60,6 +62,7 @@ class Process:
     was_stopped: bool = False
     is_trimmed: bool = False
     scheduled: list[Scheduled] = field(default_factory=list)
+    scored: list[Scored] = field(default_factory=list)
     deaths: set[tuple[int, int]] = field(default_factory=set)
     """Device and incarnation of the neighbours that it gave up."""
     contacts: set[int] = field(default_factory=set)
@@ -270,6 +273,8 @@ def _read_process(file: Path) -> Process | None:
                 process.is_trimmed = True
             case Scheduled():
                 process.scheduled.append(message)
+            case Scored():
+                process.scored.append(message.model_copy(update={"device": header.device}))
             case DeviceDied():
                 process.deaths.add((message.device, message.incarnation))
             case Done() | Failed():

@@ -200,11 +200,13 @@ class Replay:
 
     def _end(self, step: _Step) -> None:
         process, end, device = step.process, step.process.end, step.process.header.device
+        is_last = process is self._processes[device][-1]
+        for scores in process.scored if is_last else ():
+            self._folder.record(scores)
         if isinstance(end, Done):
             for event in closing_events(device, end):
                 self._folder.record(event)
         if self._is_lost(process):
-            is_last = process is self._processes[device][-1]
             kill = find_planned_kill(self._experiment, device, step.round) if end is None else None
             if end is not None:
                 loss = Loss(end.reason) if isinstance(end, Failed) else left_after(end.rounds)
