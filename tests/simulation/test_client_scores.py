@@ -4,6 +4,7 @@ import pandas as pd
 import pytest
 
 import hearsay
+from node.aggregation.collective.calls import Collective
 from tests.simulation.consecutive import run_sites
 from tests.support.sites import write_sites
 
@@ -34,3 +35,21 @@ def test_sites_get_the_last_model_and_decide_about_their_scores(tmp_path):
     assert clients["accuracy"].notna().tolist() == [True, False, False]
     models = [hearsay.load(tmp_path / f"model-{device}").model().state_dict() for device in range(3)]
     assert all(one[name].equal(models[0][name]) for one in models for name in one)
+
+
+def test_clients_add_nothing_to_the_last_model(tmp_path, monkeypatch):
+    def last_model(folder):
+        folder.mkdir()
+        run_sites(write_sites(folder), "run", *SAMPLED)
+        return hearsay.load(folder / "model-0").model().state_dict()
+
+    def hand_out_with_weight(self, rounds_done, hand_out_=Collective.hand_out_):
+        self.weight = 1
+        callers.add(self.device)
+        return hand_out_(self, rounds_done)
+
+    callers, usual = set(), last_model(tmp_path / "usual")
+    monkeypatch.setattr(Collective, "hand_out_", hand_out_with_weight)
+    weighted = last_model(tmp_path / "weighted")
+    assert callers == {0, 1, 2}
+    assert all(weighted[name].equal(usual[name]) for name in usual)

@@ -95,13 +95,14 @@ class Collective:
         met = reducer.reduce(_pack(0.0), _add_numbers)
         if isinstance(met, dict):
             return False
-        result = self._mix_(met, lambda _: None)
+        # The server is the root. It adds nothing of its clients, which could otherwise bypass a robust rule.
+        result = self._mix_(met, lambda own, _: own, lambda _: None)
         self._continue(met.position._replace(stage=2), result.cut, _pack(0.0), _add_numbers)
         reducer.move_to(Position(met.position.round, met.position.call + 1))
         return len(self._model_in(result)) > 0
 
-    def _mix_(self, met: Notice, on_bucket: Callable[[Notice], None]) -> Notice:
-        """Replace x by the mean of all finite models; return the result for the last bucket."""
+    def _mix_(self, met: Notice, combine: Combine, on_bucket: Callable[[Notice], None]) -> Notice:
+        """Replace x by a combination of all finite models; return the result for the last bucket."""
         me, x, result = self.device, self.x.detach(), met
         counts = self.weight and (is_finite(x) or all(one.isfinite().all() for (one,) in in_pieces(x)))
         had_company = self.reducer.source is not None or self.reducer.place(me, met.cut).links
@@ -109,7 +110,7 @@ class Collective:
         for number, bucket in enumerate(self._layout.buckets(self._bucket_bytes)):
             own, position = x[bucket.values], met.position._replace(stage=1, bucket=number)
             share = _weighted(self.weight, own.clone()) if counts else _weighted(0.0, None)
-            result = self._continue(position, result.cut, share, self._add_models, asks_again=not is_alone)
+            result = self._continue(position, result.cut, share, combine, asks_again=not is_alone)
             if len(mean := self._model_in(result)):
                 own.copy_(mean)
             on_bucket(result)
@@ -132,7 +133,7 @@ class Collective:
         """Replace x by the mean of all finite models; return the simulated time of all transfers [s]."""
         me, layout = self.device, self._layout
         num_senders = self.experiment.aggregation.num_servers or self.experiment.devices
-        result = self._mix_(met, lambda result: self._note_sources(result, num_senders))
+        result = self._mix_(met, self._add_models, lambda result: self._note_sources(result, num_senders))
         place = self._place_in(result)
         sending_s = 0.0
         for neighbour in place.links:
