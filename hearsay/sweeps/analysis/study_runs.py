@@ -44,7 +44,7 @@ class StudyRun:
     point: PointRecord | None = None
     settings: Mapping[str, Cell] = field(default_factory=dict)
     files: Mapping[str, str] = field(default_factory=dict)
-    """The hash of each copied file, by name."""
+    """The hash of each copied file, by name, and the version of other code that decides the results."""
     summary: Summary | None = None
 
     @property
@@ -124,7 +124,17 @@ def _read(run: StudyRun, stored: Mapping[str, JsonValue]) -> StudyRun:
     summary = None
     with suppress(OSError, ValueError):  # it has not ended
         summary = read_summary(run.folder)
+    if summary and (scoring := _scoring(summary, settings)):
+        files["the scoring of clients"] = scoring
     return replace(run, settings=settings, files=files, summary=summary)
+
+
+def _scoring(summary: Summary, settings: Mapping[str, Cell]) -> str:
+    """Return how clients were scored, if release 0.11 has corrected that; no mean may mix the two ways."""
+    if "score_p10" in summary.model_fields_set:
+        return "each on its own rows" * summary.has_local_tests
+    is_sampled = settings.get("aggregation.participation", 1) != 1
+    return "on all rows, or only the last draw" * (is_sampled or settings.get("data.partition") == "groups")
 
 
 def _with_common_paths(runs: Sequence[StudyRun]) -> list[StudyRun]:

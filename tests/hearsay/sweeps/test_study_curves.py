@@ -188,6 +188,22 @@ def test_half_updated_sweep_keeps_settings_apart(sweep, seed, pattern, new, expe
         hearsay.table(sweep, x=X)
 
 
+@pytest.mark.parametrize(
+    ("partition", "new_seeds", "expected"),
+    [("groups", {2}, [2, 2, 2, 2]), ("groups", set(), [4, 4]), ("iid", {2}, [4, 4])],
+)
+def test_no_mean_mixes_the_old_and_new_scores_of_clients(sweep, partition, new_seeds, expected):
+    for seed in (1, 2):
+        for folder in points(sweep, seed=seed):
+            edit(folder / "experiment.toml", r'^partition = "iid"', f'partition = "{partition}"')
+            summary = json.loads((folder / "summary.json").read_text())
+            summary["has_local_tests"] = seed in new_seeds
+            if seed not in new_seeds:
+                del summary["score_p10"]
+            (folder / "summary.json").write_text(json.dumps(summary))
+    assert list(seeds_by_curve(sweep).values()) == expected
+
+
 @pytest.mark.parametrize(("has_same_data", "num_curves"), [(True, 2), (False, 4)])
 def test_moved_project_keeps_its_curves(project, sweep, has_same_data, num_curves):
     for folder in points(sweep, seed=2):
