@@ -217,3 +217,9 @@ def test_scores_of_clients_outlast_the_coordinator(study, hold, hearsay, shell, 
     ended = api.load(run.out)
     assert ended.clients["num_test"].sum() == 79
     assert ended.summary.score_worst == ended.clients["accuracy"].min()
+
+
+def test_a_run_says_if_its_budget_leaves_clients_with_earlier_models(study):
+    run = study.run(SAMPLED | PERSONAL | {"radio.kind": "digital", "rounds": 100, "budget.seconds": 0.03})
+    assert 0 < run.summary.rounds < 100
+    assert any("keep the score of an earlier model" in line for line in run.summary.warnings)

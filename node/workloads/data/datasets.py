@@ -320,8 +320,6 @@ def is_local(experiment: Experiment) -> bool:
     """Say whether each device has data of its own; imports the file of a user's function. Raises BadInput."""
     data = experiment.data
     has_own = takes_device(data, experiment.seed) if is_custom(data.kind) else is_per_device(data.file)
-    if has_own and data.clients and not is_custom(data.kind):
-        raise BadInput(f"data.clients = {data.clients}: needs one data.file, without {{device}} in its name")
     return has_own and not data.clients
 
 
