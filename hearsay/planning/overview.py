@@ -87,8 +87,9 @@ def _overview_table(plan: PlanFields, totals: dict[str, str]) -> Table:
     if plan.device_memory_bytes:
         training["peak memory of a device (MiB)"] = f"{plan.device_memory_bytes / 2**20:,.0f}"
     degrees = " to ".join(map(str, sorted({plan.degree_min, plan.degree_max})))
+    links = f"{len(plan.links)} links{' in all' * plan.links_change}"
     network = {
-        "graph": f"{plan.graph_kind}, {len(plan.links)} links, degree {degrees}",
+        "graph": f"{plan.graph_kind}, {links}, degree {degrees}",
         **({"mean degree (links change)": f"{plan.degree_mean:.3g}"} if plan.links_change else {}),
         "mixing weights": plan.weights,
         "spectral gap": or_dash(plan.spectral_gap, ".4f"),

@@ -64,7 +64,7 @@ def num_clients(experiment: Experiment, described: Description) -> int:
 def variants(experiment: Experiment, described: Description) -> str:
     """Return the text of the variants with a device for each user; empty if there cannot be any."""
     clients = len(described.samples_per_class)
-    if experiment.data.clients != "all" or clients > MAX_DEVICES:
+    if clients > MAX_DEVICES:
         return ""
     participation = len(learners(experiment)) / num_clients(experiment, described)
     return _VARIANTS.format(clients=clients, participation=participation, last_layer=described.last_layer)

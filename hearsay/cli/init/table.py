@@ -52,6 +52,10 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
             f"--data {str(file)!r}: its path, --label and --set must be UTF-8; rename it"
         ) from None
     table = _first_table(path, label)
+    if isinstance(data := table["data"], dict) and _sets(overrides, "data.clients"):
+        # Its default depends on the clients, and the variants without them must keep it.
+        data.pop("partition", None)
+        data["partition"] = _experiment(table, overrides).data.partition
     prepare_secure_sums_(table, overrides, has_sites=is_per_device(path))
     if _sets(overrides, "validation"):  # its other settings are refused without this one
         table["validation"] = {"fraction": VALIDATION_FRACTION}
@@ -111,7 +115,8 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     if isinstance(data, dict):
         make_encoder_relative_(data, base)
     text = with_recipe_list(tomli_w.dumps(table), experiment.recipe)
-    text += leaf.variants(experiment, described)
+    if experiment.data.clients == "all":
+        text += leaf.variants(experiment, describe(experiment))  # the recipe may have chosen another model
     return text, "\n".join([f"{file}: {_found(experiment, described)}", *notes])
 
 

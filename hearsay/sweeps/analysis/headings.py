@@ -22,7 +22,7 @@ LABELS = {
     "joules_idle": "Idle energy of all devices (J)",
     "joules_extra": "Extra energy of all devices (J)",
     "score_worst": "Score of the worst client",
-    "score_p10": "Tenth percentile of the clients' scores",
+    "score_p10": "Score at the worst tenth of the clients",
     "battery_joules": "Battery charge (J)",
     "harvested_joules": "Harvested energy (J)",
     "loss": "Local training loss",

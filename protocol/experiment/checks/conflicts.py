@@ -120,7 +120,7 @@ def _check_pairs(experiment: UncheckedExperiment) -> Iterator[str]:
     if experiment.aggregation.is_scheduled:
         yield f"aggregation.kind = {experiment.aggregation.kind}: {most}; use gossip"
     if experiment.graph.kind in ("expander", "complete") or experiment.graph.has_edges_by_round:
-        yield f"graph.kind = {experiment.graph.kind}: {most}; use watts_strogatz"
+        yield f"graph.kind = {experiment.graph.kind}: {most}; use fewer, or the fixed graph watts_strogatz"
     elif experiment.policy.is_active:
         yield f"policy.kind = {experiment.policy.kind}: {most}; leave it out"
     elif experiment.budget.recharges:

@@ -68,6 +68,17 @@ def test_drawn_test_rows_leave_each_client_a_row_and_are_the_same_in_all_variant
         assert not ours.rows.warnings
 
 
+def test_the_users_of_a_table_are_the_clients_of_every_variant(tmp_path):
+    rows = [f"u{user},{row / 7},{row * user / 3}" for user in range(1, 4) for row in range(30 * user)]
+    (tmp_path / "users.csv").write_text("\n".join(["user,x,y", *rows]))
+    settings = ["method=fedavg", "data.clients=all", "data.group=user"]
+    text, _ = table.table_experiment(tmp_path / "users.csv", "y", settings, tmp_path)
+    (file := tmp_path / "experiment.toml").write_text(text)
+    fedavg, fedper = (load(file, [f"variant={name}"]) for name in ("FedAvg", "FedPer"))
+    assert fedavg.data.partition == fedper.data.partition == "groups"
+    assert describe(fedavg).num_parameters - describe(fedper).num_parameters == fedavg.model.hidden[-1] + 1
+
+
 def test_texts_get_a_warning_about_the_model(tmp_path):
     write_leaf(tmp_path / "data", sample=lambda rng: str(rng.integers(1000, 9999)))
     assert "warning: this model learns little from texts" in initialised(tmp_path / "data", tmp_path)[1]
