@@ -133,6 +133,7 @@ class LiveView:
         completed = self._state.rounds
         if self._experiment.aggregation.num_servers and self._experiment.aggregation.participation < 1:
             completed = max(completed, self._state.devices[SERVER].round)  # idle clients may report late
+        self._state.complete(completed)
         self._progress.update(self._task, completed=completed, description=self._heading())
         if self._console.is_terminal:
             self._live.update(Group(self._progress, self._table()), refresh=True)

@@ -1,5 +1,6 @@
 """The present state of a run, which follows its events: the terminal and the page both show it."""
 
+from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
@@ -21,7 +22,7 @@ from coordinator.results.log.events import (
     Started,
     Thinned,
 )
-from protocol.wire.messages.from_device import Report, Score
+from protocol.wire.messages.from_device import ClientScore, Report, Score, Scored
 from protocol.wire.messages.validation import STALLED
 
 
@@ -75,6 +76,11 @@ class RunState:
         self._first_score = self.score
         self._logged: dict[str, None] = {}
         """Names of the metrics of scripts, in the order of their first values."""
+        self._measured: dict[int, dict[str, float]] = {}
+        """Device -> its last metrics in the completed rounds."""
+        self._ahead = defaultdict[int, dict[int, dict[str, float]]](dict)
+        """Round -> device -> metrics, for the rounds after those."""
+        self._clients: dict[int, ClientScore] = {}
 
     def apply(self, event: Event) -> Incident | None:
         """Advance by an event; return what a user should be told of it."""
@@ -98,6 +104,10 @@ class RunState:
                 )
             case Consensus():
                 self.distance = event.distance
+                self.complete(event.round + 1)
+            case Scored():
+                self._clients |= {one.client: one for one in event.clients}
+                self.devices[event.device].metrics.update(event.metrics)  # also changes those in the means
             case MeanEvaluated():
                 self.mean_model = event.metrics
             case Thinned():
@@ -136,21 +146,21 @@ class RunState:
         going = (device.round for k, device in enumerate(self.devices) if k not in ended)
         return max(self._reached, min(going, default=furthest))
 
+    def complete(self, rounds: int) -> None:
+        """Let the means include the evaluations of so many rounds."""
+        for round_ in sorted(one for one in self._ahead if one < rounds):
+            self._measured |= self._ahead.pop(round_)
+
     def means(self) -> dict[str, float]:
-        """Return the last metrics as means over honest living devices, the score first."""
-        score, excluded = self.score.name, self.attendance.gone.union(self._attackers)
-        excluded -= {one.device for one in self.attendance.left if one.reason.startswith(STALLED)}.difference(
-            self._attackers
-        )
-        measured = {
-            k: device.metrics
-            for k, device in enumerate(self.devices)
-            if score in device.metrics and k not in excluded
-        }
+        """Return the means over the devices or clients that count in the summary, the score first."""
+        score, excluded = self.score.name, self.attendance.missing.union(self._attackers)
+        measured = {k: one for k, one in self._measured.items() if score in one and k not in excluded}
+        num_test = self._num_test
+        if clients := [one for one in self._clients.values() if score in one.metrics]:
+            measured = dict(enumerate(one.metrics for one in clients))
+            num_test = tuple(one.num_test for one in clients)
         return {
-            name: mean_over_devices(
-                {k: one[name] for k, one in measured.items() if name in one}, self._num_test
-            )
+            name: mean_over_devices({k: one[name] for k, one in measured.items() if name in one}, num_test)
             for name in ((score, *measured[min(measured)]) if measured else ())
         }
 
@@ -173,8 +183,10 @@ class RunState:
         device.round = report.round + 1
         if self._has_script:
             self._take_logged(device, report)
+            self._measured[report.device] = device.metrics
         else:
-            device.loss, device.metrics = report.loss, report.metrics or device.metrics
+            device.loss, device.metrics = report.loss, dict(report.metrics or device.metrics)
+            self._ahead[report.round][report.device] = device.metrics
         device.neighbours, device.received = len(report.links), 0
         for link in report.links.values():
             device.packets_sent += link.packets_sent
