@@ -2,9 +2,9 @@
 
 import os
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass
-from functools import cache
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from functools import cache, partial
 from pathlib import Path
 
 from coordinator.results.folder.run_folder import COMPARE, SUMMARY
@@ -21,7 +21,7 @@ from hearsay.dashboard.run_files import (
 from hearsay.dashboard.settings import OMITTED, setting_text, without_credentials, without_folders
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.inactive import flat
+from protocol.experiment.files.inactive import find_inactive, flat
 from protocol.host.storage.run_files import EXPERIMENT, SWEEP_RECORD
 from protocol.stored.formats.settings import Object
 
@@ -39,6 +39,11 @@ class _Entry:
     facts: Object
     settings: dict[str, str]
     """Settings that differ from their defaults."""
+    is_inactive: Callable[[str], object] = lambda _: False
+
+    def shown(self, key: str) -> str | None:
+        """Return the value of a setting, or None if it has no effect on the run."""
+        return None if self.is_inactive(key) else self.settings.get(key, _usual()[key])
 
 
 class Catalogue:
@@ -66,12 +71,12 @@ class Catalogue:
                 self._sweep_of[id_] = as_text(path.parents[1].as_posix())
                 self.sweeps[self._sweep_of[id_]] = folder.parents[1]
 
-    def require_runs(self, shown: Path) -> None:
+    def require_runs(self, shown: Path, hint: str = "") -> None:
         """Search, and raise BadInput if there is no run; shown: the folder as the user named it."""
         self.search()
         if not self.folders:
             what = "has no run" if self.root.is_dir() else "no such folder"
-            raise BadInput(f"{shown}: {what}; name a run, a sweep or a folder of runs, as in runs/NAME")
+            raise BadInput(f"{shown}: {what}; name a run, a sweep or a folder of runs, as in runs/NAME{hint}")
 
     def index(self) -> Object:
         """Return the list of the runs that the last search found."""
@@ -81,14 +86,14 @@ class Catalogue:
         differing = [
             key for key in usual if key in unusual and len({one.get(key, usual[key]) for one in read}) > 1
         ]
-        unknown = dict.fromkeys(("devices", "rounds_planned", "score")) | {"name": "", "score_name": ""}
+        unknown = dict.fromkeys(("rounds", "valid", "score")) | {"name": "", "score_name": ""}
         name = as_text(self.root.name)
         runs = [
             {"id": id_, "label": name if id_ == "." else id_, "status": entry.status}
             | {"sweep": self._sweep_of.get(id_)}
             | unknown
             | entry.facts
-            | {"settings": {key: entry.settings.get(key, usual[key]) for key in differing}}
+            | {"settings": {key: entry.shown(key) for key in differing}}
             for id_, entry in zip(self.folders, self._entries.values(), strict=True)
         ]
         sweeps = [{"id": id_, "label": name if id_ == "." else id_} for id_ in self.sweeps]
@@ -108,7 +113,7 @@ class Catalogue:
             check_inside(folder, self.root)
             status = read_status(folder)
             if known and known.facts and known.changed_ns[:2] == changed[:2]:
-                return _Entry(changed, status, known.facts, known.settings)
+                return replace(known, changed_ns=changed, status=status)
             experiment, summary = read_experiment(folder), read_stored_summary(folder)
         except (BadInput, OSError):  # its page tells why
             return _Entry(changed, "failed", {}, {})
@@ -118,15 +123,13 @@ class Catalogue:
             name, mean = f"{name}, averaged model", summary["mean_model_score"]
         facts = {
             "name": experiment.name,
-            "devices": experiment.devices,
-            "rounds_planned": experiment.planned_rounds,
+            "rounds": summary.get("rounds"),
+            "valid": summary.get("valid"),
             "score_name": name,
             "score": mean if isinstance(mean, int | float) else None,
         }
-        own = _settings(experiment)
-        return _Entry(
-            changed, status, facts, {key: text for key, text in own.items() if text != _usual()[key]}
-        )
+        unusual = {key: text for key, text in _settings(experiment).items() if text != _usual()[key]}
+        return _Entry(changed, status, facts, unusual, cache(partial(find_inactive, flat(experiment))))
 
 
 def _find_runs(folder: Path, depth: int) -> Iterator[Path]:

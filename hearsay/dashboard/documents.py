@@ -139,9 +139,11 @@ def _summary(follower: Follower, record: RunRecord) -> Summary:
 
 
 def _num_shown(record: RunRecord) -> int:
-    """Return the number of rounds in curves and frames: while a run goes on, those that all have done."""
+    """Return the number of rounds in curves and frames: in an unfinished run, those that all have done."""
     history = record.history
-    return history.num_rounds if history.has_ended else history.num_measured
+    if not history.has_ended:
+        return history.num_measured
+    return history.num_rounds if history.ended.how == "finished" else record.rounds
 
 
 def run_curves(record: RunRecord, stored: Object) -> Object:

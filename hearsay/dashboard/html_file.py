@@ -21,7 +21,9 @@ MIN_FRAME_NUMBERS = 4000
 """The share of each run in a file with very many."""
 _FOLDERS = re.compile(r"""(?:(?<=[\s"'`(=\[])|(?<=\\n))/(?:(?:[\w-]+ +)*[^/\s"\\]+/)+""")
 """The folders of an absolute path in JSON. Errors and warnings contain some, and the file is passed on."""
-_QUOTED_FOLDERS = re.compile(r'(?<==)%2F[^,/"]*%2F')
+_FOLDERS_IN_QUOTES = re.compile(r"""(?<=['`])/[^'`"\\]*/|(?<=\\")/[^"\\]*/""")
+"""The same between quotes, as in Python's errors, where a name may have any punctuation."""
+_ENCODED_FOLDERS = re.compile(r'(?<==)%2F[^,/"]*%2F')
 """The same in the id of a run whose sweep varies a file."""
 _STYLE = '<link rel="stylesheet" href="static/page.css">'
 _SCRIPT = '<script type="module" src="static/main.js"></script>'
@@ -63,8 +65,8 @@ def embedded(folder: Path) -> bytes:
 def _without_folders(documents: str) -> str:
     """Return JSON without the folders of absolute paths. Those in ids are numbered, so ids stay distinct."""
     numbers: dict[str, int] = {}
-    text = _QUOTED_FOLDERS.sub(lambda found: f"…{numbers.setdefault(found[0], len(numbers) + 1)}…", documents)
-    return _FOLDERS.sub("…/", text)
+    text = _ENCODED_FOLDERS.sub(lambda one: f"…{numbers.setdefault(one[0], len(numbers) + 1)}…", documents)
+    return _FOLDERS.sub("…/", _FOLDERS_IN_QUOTES.sub("…/", text))
 
 
 def _page(documents: str) -> str:

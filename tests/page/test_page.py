@@ -24,6 +24,7 @@ from protocol.stored.version import FORMAT
 from protocol.wire.class_counts import ClassReport
 from tests.support import ROOT
 from tests.support.browser import open_page, plotted, shown
+from tests.support.builders import make_report
 from tests.support.logs import SITES, STARTED, between_hosts, in_turns, log_of
 from tests.support.pages import rounds_of, write_run, write_sweep
 from tests.support.run_settings import GOES_ON
@@ -69,8 +70,13 @@ def headline_score(page, name="accuracy"):
 def assert_has_summary(page, summary):
     score = summary["mean_model_score"] or summary["score_mean"]
     assert headline_score(page) == near(score)
-    worst = re.search(r"Worst device ([\d.]*\d)", shown(page, "#learning .reason"))[1]
-    assert value(worst) == near(summary["accuracy_min"])
+    reason = shown(page, "#learning .reason")
+    holder = "client" if summary["has_local_tests"] else "device"
+    labels = {f"Worst {holder}": "score_worst", r"Training loss from \S+ to": "loss_mean"}
+    labels |= {"10th percentile": "score_p10"} if summary["has_local_tests"] else {}
+    labels |= {f"Mean over {holder}s": "score_mean"} if summary["mean_model_score"] else {}
+    for label, key in labels.items():
+        assert value(re.search(rf"{label} ([\d.]*\d)", reason)[1]) == near(summary[key]), key
     keys = ("loss_mean", "consensus_distance", "wall_s", "round_wall_s_p50", "round_wall_s_p95", "air_s")
     for key in (*keys, "joules", "bytes_sent"):
         assert value(shown(page, f"#totals [data-key={key}]")) == near(summary[key]), key
@@ -90,6 +96,7 @@ def test_page_of_a_run(browser, serve, whole_run):
         assert_keys_move_through_the_run(page, run)
         assert_fits_a_phone_in_the_dark(page)
         assert_tells_chance_from_a_bad_link(page)
+        assert_gives_no_all_clear_while_reading(page)
         assert_names_the_averaged_model(page)
         assert_judges_learning(page)
         assert_verdicts_of_the_summary_come_first(page)
@@ -162,11 +169,21 @@ def assert_tells_chance_from_a_bad_link(page):
     tones, verdicts, reasons = zip(
         *(page.evaluate(judge, worst) for worst in (0.005, 0.08, 0.25)), strict=True
     )
-    assert tones == ("good", "", "warn")
+    assert tones == ("good", "", "")
     assert verdicts[-1] == "None worse than predicted"
     reason = reasons[-1]
     assert re.findall(r"\d+", reason)[:3] == ["1", "2", "25"]
     assert "not significant" in reason
+
+
+def assert_gives_no_all_clear_while_reading(page):
+    verdicts = page.evaluate("""async () => {
+        const {drawAnswers} = await import("./static/answers.js");
+        const others = {devices: [], links: {a: []}, stragglers: {devices: [], findings: []}};
+        drawAnswers({reading: 0, curves: {}, score: {name: "s"}, ...others});
+        return ["#worst-link", "#slowest"].map((id) => document.querySelector(`${id} .verdict`).textContent);
+    }""")
+    assert verdicts == ["Not known yet"] * 2
 
 
 def assert_names_the_averaged_model(page):
@@ -393,8 +410,8 @@ def test_one_file_compares_runs_and_keeps_text_as_text(browser, shell, whole_run
         assert len(plotted(page, "score")) == 2
         assert page.evaluate("document.activeElement.ariaLabel") == f"Compare {MARKUP}"
         keys = page.locator("#runs thead .setting").all_text_contents()
-        assert "rounds" not in keys
-        assert sorted(cells(page, "runs", 5 + keys.index("mobility.kind"))) == ["none", "random_waypoint"]
+        assert "rounds planned" not in keys
+        assert sorted(cells(page, "runs", 6 + keys.index("mobility.kind"))) == ["none", "random_waypoint"]
 
         page.get_by_role("button", name=MARKUP).click()
         assert shown(page, "#sample pre", "script") == f"</script><!--<script>\n{MARKUP}"
@@ -525,7 +542,7 @@ def test_runs_without_energy_links_or_valid_results(browser, serve, whole_run, t
         shown(
             page, "#learning .verdict", "No, it diverged"
         )  # the stored summary may come before the log is read
-        assert shown(page, "#worst-link .verdict") == "None in use"
+        assert shown(page, "#worst-link .verdict", "None") == "None in use"
         assert shown(page, "#chart-loss .xtitle") == "round"
         assert page.locator("#energy").is_hidden()
         assert page.locator("#links").is_hidden()
@@ -558,7 +575,7 @@ def test_of_many_devices_the_notable_ones_stand_out(browser, serve, whole_run, t
 
     with open_page(browser, serve(tmp_path)[0]) as page:
         shown(page, "#round-text", "round 6 of 6")
-        assert shown(page, "#worst-link .verdict").split()[1::2] == ["40", "41"]
+        assert shown(page, "#worst-link .verdict", "Link").split()[1::2] == ["40", "41"]
         assert page.locator("#map [data-device]").count() == 100
         assert page.locator("#map .device text").all_text_contents() == ["40", "41", "77"]
         assert page.locator("#map .link").count() == 1
@@ -594,7 +611,7 @@ def test_page_continues_with_a_new_server(browser, serve, tmp_path):
     write_run(tmp_path / "ward", [STARTED, *rounds_of([0]), stopped])
     url, server = serve(tmp_path)
     with open_page(browser, url, loses_server=True) as page:
-        assert "hearsay resume" in shown(page, "#alerts", "Stopped")
+        assert shown(page, "#alerts", "Stopped").endswith("hearsay resume with its folder.")
         server.send_signal(signal.SIGINT)
         shown(page, "#connection", "The server has stopped")
         server.communicate(timeout=RUN_WALL_S)
@@ -659,6 +676,22 @@ def test_curve_reaches_the_last_round_without_a_final_averaged_model(browser, tm
         assert "the last point is the mean over devices" in shown(page, "#curve-key")
 
 
+def test_stopped_run_ends_with_its_last_complete_round(browser, tmp_path):
+    events = [STARTED, *rounds_of([0], loss=2.0), *rounds_of([1], loss=0.5), make_report(0, 2, loss=9.0)]
+    write_run(tmp_path / "a", [*events, Ended(how="stopped", rounds=(3, 2, 2), wall_s=1)])
+    write_run(tmp_path / "b", [STARTED, Ended(how="finished", rounds=(7, 7, 7), wall_s=1)], rounds=99)
+    (tmp_path / "b/summary.json").write_text(json.dumps({"valid": False, "rounds": 7}))
+    write_html(tmp_path, tmp_path / "page.html")
+    with open_page(browser, (tmp_path / "page.html").as_uri() + "#run=a") as page:
+        assert shown(page, "#progress", "round").startswith("round 2 of 30")
+        assert shown(page, "#round-text", "round") == "round 2 of 2"
+        assert plotted(page, "loss") == [[[1, 2], [2, 0.5]]]
+        assert "Training loss from 2.000 to 0.5000." in shown(page, "#learning .reason")
+        row = page.locator("#runs tbody tr", has_text="finished").locator("td").all_text_contents()
+        assert row[1:] == ["finished, invalid", "7", "\N{EN DASH}", "99"]
+        assert page.locator("#runs thead .setting").all_text_contents() == ["rounds planned"]
+
+
 def test_seven_tabs(browser, serve, tmp_path):
     write_run(tmp_path, name="first")
     url, pages = serve(tmp_path)[0], []
@@ -685,12 +718,14 @@ def test_report_that_compose_leaves(browser, whole_run, tmp_path, monkeypatch):
 
 
 def drawn_settings(seed):
-    """Return one of ten combinations of budgets, a server and sampled clients, with a random fault."""
+    """Return one of 13 combinations of budgets, a server, sampled clients and groups, with a random fault."""
     rng = np.random.default_rng(seed)
     server = ["aggregation.kind=server"]
     aggregations = [[], server, [*server, "aggregation.participation=0.5"]]
     budgets = [[], ["budget.seconds=1.5", "rounds=1000"], ["budget.joules=[9,9,0.1,9]"]]
     kinds = [*(one + other for one, other in product(aggregations, budgets)), [*server, "data.clients=12"]]
+    groups = ["data.kind=tests.support.grouped_rows:build", "data.partition=groups"]
+    kinds += [groups, [*groups, *aggregations[2]], [*groups, *server, "data.clients=all"]]
     choices = [
         [kinds[seed]],
         [
@@ -704,9 +739,10 @@ def drawn_settings(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", sampled(range(10), in_ci=[1, 8]))
+@pytest.mark.parametrize("seed", sampled(range(13), in_ci=[1, 8, 12]))
 def test_final_numbers_are_those_of_the_summary(browser, whole_run, tmp_path, seed):
     run = whole_run(*drawn_settings(seed))
+    assert run.summary["has_local_tests"] == (seed >= 10)
     write_html(run.out, tmp_path / "page.html")
     with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
         assert_has_summary(page, run.summary)

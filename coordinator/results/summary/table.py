@@ -23,7 +23,7 @@ from protocol.wire.class_counts import CLASS_METRICS
 from protocol.wire.messages.from_device import Way
 from protocol.wire.messages.validation import R2, VALIDATION_LOSS, metric_title
 from protocol.wire.training_metrics import IN_TRAINING
-from protocol.wording import first_few
+from protocol.wording import name_devices
 
 MAX_METRICS = 8
 """Metrics of scripts that the table shows besides the score; summary.json has all."""
@@ -215,7 +215,7 @@ def _time_rows(runs: Sequence[SummaryFields]) -> Rows:
         "  round, 95th percentile (s)": lambda s: or_dash(s.round_wall_s_p95, ".4f"),
         "wall-clock start-up (s)": lambda s: f"{s.startup_wall_s:.2f}",
         "stragglers": lambda s: (
-            first_few(s.stragglers.devices) if s.stragglers and s.stragglers.devices else "-"
+            name_devices(s.stragglers.devices) if s.stragglers and s.stragglers.devices else "-"
         ),
     }
 

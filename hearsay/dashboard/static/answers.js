@@ -5,6 +5,7 @@ import { byId, write } from "./dom.js";
 import { count, isNumber, median, number, percent, plural, sum } from "./format.js";
 import { gradeOf, GRADES, rowsOf } from "./links.js";
 
+const STILL_READING = ["", "Not known yet", "The log is still being read."];
 const MAX_NAMED = 8;
 const LEAST_CHANGE = 0.02;
 const ENOUGH_POINTS = 10;
@@ -19,7 +20,7 @@ export function drawAnswers(run) {
   const reason = findings.map(sentence).join(" ");
   const names = `Device${devices.length > 1 ? "s" : ""} ${devices.slice(0, MAX_NAMED).join(", ")}`;
   const more = devices.length > MAX_NAMED ? ` and ${count(devices.length - MAX_NAMED)} more` : "";
-  const none = [
+  const none = isNumber(run.reading) ? STILL_READING : [
     run.rounds > 0 && !reason ? "good" : "",
     "None",
     reason || "No device has held up the others.",
@@ -42,12 +43,16 @@ function learning({ curves, score, summary, score_warning: scoreWarning, rounds,
   const [scores, losses] = [progress, curves.loss].map((curve) => curve?.mean.filter(isNumber) ?? []);
   const ofDevices = isNumber(summary?.score_mean) ? `${score.name} ${number(summary.score_mean)}` : "";
   const now = isAveraged ? `${score.name} ${number(summary.mean_model_score)}, averaged model` : ofDevices;
+  const holder = summary?.has_local_tests ? "client" : "device";
   const reason = [
     scores.length > 1 && `First evaluation ${number(scores[0])}.`,
-    isAveraged && ofDevices && `Mean over devices ${number(summary.score_mean)}.`,
+    isAveraged && ofDevices && `Mean over ${holder}s ${number(summary.score_mean)}.`,
     summary?.scored_model && `The scored model is ${summary.scored_model}.`,
-    isNumber(summary?.score_worst) && `Worst device ${number(summary.score_worst)}.`,
-    losses.length > 1 && `Training loss from ${number(losses[0], 3)} to ${number(losses.at(-1), 3)}.`,
+    isNumber(summary?.score_worst) && `Worst ${holder} ${number(summary.score_worst)}.`,
+    summary?.has_local_tests && isNumber(summary.score_p10) &&
+    `${score.higher_is_better ? 10 : 90}th percentile ${number(summary.score_p10)}.`,
+    losses.length > 1 && isNumber(summary?.loss_mean) &&
+    `Training loss from ${number(losses[0])} to ${number(summary.loss_mean)}.`,
   ].filter(Boolean).join(" ");
   const say = (tone, verdict) => [tone, now ? `${verdict}: ${now}` : verdict, reason];
 
@@ -99,6 +104,7 @@ function trend(values) {
 /** The server decides which links are bad. Otherwise the highest loss is given beside its expectation. */
 function worstLink(run) {
   if (run.noise_warning) return ["bad", "Noise exceeds the signal", sentence(run.noise_warning)];
+  if (isNumber(run.reading)) return STILL_READING;
   const links = rowsOf(run.links).filter(({ failed }) => failed !== null);
   if (links.length === 0) return ["", "None in use", "The devices have exchanged nothing."];
   const bad = links.filter((link) => link.is_bad);
@@ -120,7 +126,7 @@ function worstLink(run) {
   const collisions = run.has_collisions ? " Collisions add to the expected loss." : "";
   if (bad.length === 0) {
     // A loss that is no surprise is still a loss, so only the best grade gets a tick.
-    const tone = { good: "good", warn: "", bad: "warn" }[GRADES[gradeOf(failed)].tone];
+    const tone = GRADES[gradeOf(failed)].tone === "good" ? "good" : "";
     const note = collisions || (failed > (planned ?? Infinity) ? " The excess is not significant." : "");
     const worst = `The worst link, ${a} – ${b}, ${what}.`;
     return run.has_radio

@@ -15,8 +15,8 @@ const CONNECTION = {
 };
 const SILENT =
   "The run is unfinished and its log has stopped growing. If the coordinator has exited, continue with hearsay resume.";
-const STOPPED =
-  "To continue the run, use hearsay resume with its folder, or repeat the command of its sweep.";
+const STOPPED = "To continue the run, use hearsay resume with its folder.";
+const STOPPED_IN_SWEEP = "To continue the run, repeat the command of its sweep.";
 
 /** run: the document of the run or sweep with the id `shown`, if it has arrived. wanted: the id in the address. */
 export function drawHeader(index, shown, run, connection, wanted) {
@@ -31,13 +31,14 @@ export function drawHeader(index, shown, run, connection, wanted) {
   const sweeps = (index?.sweeps ?? []).map(({ id, label }) => [id, `sweep: ${label}`]);
   byId("run").hidden = sweeps.length + entries.length < (shown ? 2 : 1);
   offer("run", [...sweeps, ...entries.map(({ id, label }) => [id, label])], shown ?? "");
-  byId("to-sweep").value = entries.find(({ id }) => id === shown)?.sweep ?? "";
-  byId("to-sweep").hidden = !byId("to-sweep").value;
+  const sweep = entries.find(({ id }) => id === shown)?.sweep ?? "";
+  byId("to-sweep").value = sweep;
+  byId("to-sweep").hidden = !sweep;
   show(byId("connection"), CONNECTION[connection]);
   const hasContent = run?.frame || run?.progress || !index;
   show(byId("empty"), hasContent ? "" : nothingYet(index, shown, run, connection, wanted));
   write(byId("about"), [run?.run_id, ...(run?.notes ?? [])].filter(Boolean).join(" · "));
-  drawAlerts(run);
+  drawAlerts(run, sweep);
 }
 
 function progress(run) {
@@ -72,10 +73,10 @@ function nothingYet(index, shown, run, connection, wanted) {
   return run.status === "starting" ? "The devices are starting…" : "No round was reported.";
 }
 
-function drawAlerts(run) {
+function drawAlerts(run, sweep) {
   const alerts = [
     run?.valid === false && ["bad", "Invalid results", run.invalid_reason],
-    run?.status === "stopped" && ["warn", "Stopped", STOPPED],
+    run?.status === "stopped" && ["warn", "Stopped", sweep ? STOPPED_IN_SWEEP : STOPPED],
     run?.status === "silent" && ["warn", "No progress", SILENT],
     ...(run?.warnings ?? []).map((text) => ["warn", "Warning", text]),
   ].filter(Boolean);

@@ -1,10 +1,11 @@
 // Which runs are shown and compared, and their table.
 
 import { byId, html, refill, write } from "./dom.js";
-import { number, plural } from "./format.js";
+import { count, number, plural } from "./format.js";
 import { MAX_LINES, sampleOf, stylesOf } from "./lines.js";
 
 const COMPARED_AT_FIRST = 6;
+const ENDED = ["finished", "stopped", "failed"];
 let drawn = "";
 
 /** Return the list of runs without a folder that all labels begin with, such as that of a sweep's points. */
@@ -53,7 +54,8 @@ export function drawRuns(index, shown, compared, choose) {
     ...new Set(index.runs.filter(({ score }) => score !== null).map((one) => one.score_name)),
   ];
 
-  const row = ({ id, label, status, score, score_name: scoreName, settings }) => {
+  const row = ({ id, label, status, valid, rounds, score, score_name: scoreName, settings }) => {
+    const hasEnded = ENDED.includes(status); // a resumed run may still have its earlier summary
     const place = compared.indexOf(id);
     const box = html("input", {
       type: "checkbox",
@@ -84,7 +86,8 @@ export function drawRuns(index, shown, compared, choose) {
           click: show,
         }, label),
       ),
-      html("td", { class: "prose" }, status),
+      html("td", { class: "prose" }, hasEnded && valid === false ? `${status}, invalid` : status),
+      html("td", {}, count(hasEnded ? rounds : null)),
       html(
         "td",
         {},
@@ -102,8 +105,9 @@ export function drawRuns(index, shown, compared, choose) {
         "tr",
         {},
         ["plot", "run", "status"].map((name) => html("th", { class: "prose" }, name)),
+        html("th", {}, "rounds done"),
         html("th", {}, scoreNames.length === 1 ? scoreNames[0] : "score"),
-        keys.map((key) => html("th", { class: "prose setting" }, key)),
+        keys.map((key) => html("th", { class: "prose setting" }, key === "rounds" ? "rounds planned" : key)),
       ),
     ),
     html("tbody", {}, index.runs.toSorted((one, other) => isAkin(other) - isAkin(one)).map(row)),

@@ -25,9 +25,9 @@ def faults_of(run: StudyRun, log: History | None) -> list[str]:
         faults.append("invalid")
     if run.summary and run.summary.learned_apart:
         faults.append(APART)
-    if not log.has_ended or log.ended.how != "finished":
-        faults.append("unfinished")
-    return faults
+    if log.ended.how != "finished":
+        faults.append("failed" if log.ended.how == "failed" else "unfinished")
+    return list(dict.fromkeys(faults))
 
 
 def fault_notes(runs: Sequence[tuple[StudyRun, Sequence[str]]]) -> list[str]:

@@ -78,7 +78,7 @@ def test_every_device_with_an_injected_delay_is_named():
     ]
     summary = summarise(history(events), Experiment(devices=3, fault=faults), [], "here")
     assert summary.stragglers.devices == (0, 2)
-    assert "0, 2" in as_text(summary_parts(summary)).partition("stragglers")[2]
+    assert "devices 0, 2" in as_text(summary_parts(summary)).partition("stragglers")[2]
 
 
 @pytest.mark.parametrize(

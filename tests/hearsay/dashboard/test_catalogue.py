@@ -32,6 +32,13 @@ def test_runs_and_their_differences(tmp_path):
     ]
 
 
+def test_setting_without_effect_has_no_value(tmp_path):
+    write_run(tmp_path / "fixed", [STARTED], radio={"snr": "given", "snr_db": 5})
+    write_run(tmp_path / "plain", [STARTED])
+    runs = index_of(Catalogue(tmp_path))["runs"]
+    assert {run["id"]: run["settings"]["radio.snr_db"] for run in runs} == {"fixed": "5.0", "plain": None}
+
+
 def test_name_that_is_not_utf8(tmp_path):
     write_run(tmp_path / os.fsdecode(b"caf\xe9"), [STARTED])
     [run] = json.loads(embedded(tmp_path))["runs"].values()

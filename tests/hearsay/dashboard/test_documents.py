@@ -53,6 +53,9 @@ def test_earlier_releases_have_the_numbers_of_their_summaries(tmp_path, monkeypa
             continue
         assert [device["joules"]["total"] for device in run["devices"]] == stored["joules_per_device"]
         loss = run["curves"]["loss"]
+        if stored["how"] != "finished" and len({device["round"] for device in run["devices"]}) > 1:
+            assert loss["round"][-1] == stored["rounds"]  # the totals also have the incomplete round
+            continue
         last = {"bytes_sent": loss["bytes"][-1], "joules": loss["joules"][-1], "air_s": loss["air_s"][-1]}
         assert last == pytest.approx({key: stored[key] for key in last}, rel=1e-5)  # six digits are sent
 

@@ -121,8 +121,8 @@ def test_bad_input(shell, small, tmp_path):
     (tmp_path / "empty").mkdir()
     with listen("127.0.0.1", 0) as used:
         for arguments, why in (
-            (("serve", tmp_path / "empty"), "has no run"),
             (("serve", tmp_path / "absent"), "no such folder"),
+            (("serve", tmp_path / "empty"), "hearsay run FILE --live"),
             (("serve", tmp_path / "run", "--port", used.port), "is in use"),
             (("serve", tmp_path / "run", "--port", 65_536), "<= 65535"),
             (("run", small, "--out", tmp_path / "new", "--live", "--port", used.port), "is in use"),

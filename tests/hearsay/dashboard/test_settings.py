@@ -37,6 +37,13 @@ def test_folders_with_spaces_are_removed_from_errors(tmp_path):
     assert reason == "the run failed: `…/rows.csv` has no and/or; see …/logs"
 
 
+def test_quoted_folders_may_have_any_punctuation(tmp_path):
+    paths = "/lab/patients 2026/a.csv", "/lab/St. Mary (old), 2/b.csv", "/lab/Ann's ward/c.csv"
+    write_run(tmp_path, [STARTED, Ended(how="failed", rounds=(0, 0, 0), wall_s=1, failure=repr(paths))])
+    reason = json.loads(embedded(tmp_path))["runs"]["."]["invalid_reason"]
+    assert reason == """the run failed: ('…/a.csv', '…/b.csv', "…/c.csv")"""
+
+
 def test_runs_of_a_sweep_over_files_lose_their_folders(tmp_path):
     for ward in ("north", "south"):
         write_run(tmp_path / f"data.file=%2Fhome%2Fann%2F{ward}%2Frows.csv,seed=1", [STARTED])

@@ -251,6 +251,14 @@ def test_faults_are_named(sweep, tmp_path):
     assert re.search(r"Ours 2 [\d.]+† \(1\) [\d.]+ ± [\d.]+† \(2\) Plain . .† \(0\) .† \(0\)", table)
 
 
+@pytest.mark.parametrize(("how", "fault"), [("failed", "failed"), ("stopped", "unfinished")])
+def test_single_run_is_named_by_its_end(sweep, tmp_path, how, fault):
+    run = shutil.copytree(points(sweep, "Ours", 10, 1)[0], tmp_path / "run")
+    edit(run / "events.jsonl", '"how":"finished"', f'"how":"{how}"')
+    with pytest.warns(UserWarning, match=f"^{fault}: "):
+        assert hearsay.table(run)["faults"].item() == fault
+
+
 def test_diverged_run_leaves_its_cell_without_a_mean(project, tmp_path):
     x = "training.learning_rate"
     invoke("sweep", project / "experiment.toml", f"{x}=0.1,1e30", "--jobs", 1, "--out", tmp_path / "s")
