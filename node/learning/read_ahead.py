@@ -5,13 +5,11 @@ Threads would not do, since transforms draw from the global generators.
 # See docs/decisions/0053-batches-come-from-a-source.md
 
 import gc
-import os
 import pickle
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
 from multiprocessing.reduction import ForkingPickler
-from pathlib import Path
 from time import monotonic
 
 import torch
@@ -22,7 +20,7 @@ from node.learning.global_state.seeded import seeded
 from node.learning.source import OnDemand
 from node.learning.task import Samples
 from protocol.host.progress import on_progress
-from protocol.host.system import num_cores
+from protocol.host.system import detach_descriptors, num_cores
 from protocol.partition import Indices
 
 MAX_READERS = 8
@@ -88,10 +86,6 @@ class _Batches(Dataset[bytes]):
 
 
 def _leave_device(_reader: int) -> None:
-    """Give a reader its own position in each open file, and none of the device's connections."""
+    """Keep a reader from disturbing the device that it was forked from."""
     gc.freeze()  # freeing the device's garbage could call CUDA
-    for path in list(Path("/proc/self/fd").iterdir()):
-        if (descriptor := int(path.name)) > 2 and (path.is_file() or path.is_socket()):
-            with (path if path.is_file() else Path(os.devnull)).open("rb", buffering=0) as own:
-                own.seek(os.lseek(descriptor, 0, os.SEEK_CUR) if path.is_file() else 0)
-                os.dup2(own.fileno(), descriptor)
+    detach_descriptors()

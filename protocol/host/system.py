@@ -322,6 +322,15 @@ def die_of_signal(number: int) -> NoReturn:
     os._exit(128 + number)  # the first process of a container ignores such a signal
 
 
+def detach_descriptors() -> None:
+    """Give a forked process on Linux its own position in each open file, and none of its parent's sockets."""
+    for path in list(Path("/proc/self/fd").iterdir()):
+        if (descriptor := int(path.name)) > 2 and (path.is_file() or path.is_socket()):
+            with (path if path.is_file() else Path(os.devnull)).open("rb", buffering=0) as own:
+                own.seek(os.lseek(descriptor, 0, os.SEEK_CUR) if path.is_file() else 0)
+                os.dup2(own.fileno(), descriptor)
+
+
 def return_free_memory() -> None:
     """Give freed memory back to the system: glibc keeps all that lies below a block in use."""
     if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):

@@ -57,7 +57,7 @@ def shown(plan):
 
 def test_long_tables_are_shortened(planned):
     many = ("devices=44", "graph.kind=complete", "device.cpu_hz={low=5e8, high=2e9}")
-    text = shown(planned(*LOSSLESS, *many))
+    text = shown(planned(*LOSSLESS, *many, "data.min_samples_per_device=1"))
     assert text.count("… 4 more (--json has all)") == 3  # of samples, hardware and work
     assert text.count("… 906 more (--json has all)") == 1
 
