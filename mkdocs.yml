@@ -40,4 +40,4 @@ markdown_extensions:
       permalink: true
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # anchors as on GitHub
 
-# docgen/site_files.py makes the navigation from hearsay/cli/docs/contents.py.
+# docgen/site_files.py makes the navigation from hearsay/manual/contents.py.

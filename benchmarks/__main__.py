@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from benchmarks.support.checkouts import add_beside
 from benchmarks.support.goals import FAILED, FAULTS, MISSED
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.exits import EXIT_SIGNAL
+from protocol.errors import EXIT_SIGNAL
 
 COMPARING = ("calls", "large_models", "startup", "exchange", "rounds")
 """The programs that look for regressions with `--beside`."""

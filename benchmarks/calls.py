@@ -28,7 +28,7 @@ from benchmarks.support.goals import Count, Goal, Result, judge
 from benchmarks.support.measuring import measuring
 from benchmarks.support.runs import TREE
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
+from hearsay.bench.cases import WARMUP_ROUNDS, Case, settings
 from protocol.errors import RunError
 from protocol.experiment.files.custom_options import Table
 

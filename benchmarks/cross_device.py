@@ -30,7 +30,7 @@ from benchmarks.support.goals import Goal, judge
 from benchmarks.support.measuring import measuring
 from benchmarks.support.runs import environment
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.program import output_of
+from hearsay.bench.program import output_of
 from node.workloads.data.datasets import forget_data, open_all
 from node.workloads.images.files import data_folder
 from protocol.experiment.files.overrides import with_overrides

@@ -17,8 +17,8 @@ from benchmarks.support.goals import Goal, judge
 from benchmarks.support.loopback import isolate
 from benchmarks.support.measuring import measuring
 from benchmarks.support.runs import RUN_WALL_S, environment
-from hearsay.cli.bench.cases import WARMUP_ROUNDS
-from hearsay.cli.bench.program import output_of
+from hearsay.bench.cases import WARMUP_ROUNDS
+from hearsay.bench.program import output_of
 from protocol.errors import BadInput
 
 ROUNDS = {"100k": 20, "1.6M": 10}

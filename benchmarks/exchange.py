@@ -24,7 +24,7 @@ from benchmarks.support.checkouts import (
 from benchmarks.support.goals import TimeRatio, judge
 from benchmarks.support.measuring import measuring
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.cases import WARMUP_ROUNDS
+from hearsay.bench.cases import WARMUP_ROUNDS
 from protocol.errors import RunError
 from protocol.experiment.files.custom_options import Table
 

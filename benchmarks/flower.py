@@ -19,9 +19,9 @@ from benchmarks.support.loopback import isolate
 from benchmarks.support.measuring import measuring
 from benchmarks.support.runs import RUN_WALL_S, TREE, environment
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
-from hearsay.cli.bench.measure import measure_run
-from hearsay.cli.bench.program import output_of
+from hearsay.bench.cases import WARMUP_ROUNDS, Case, settings
+from hearsay.bench.measure import measure_run
+from hearsay.bench.program import output_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table

@@ -14,7 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.support.goals import Goal, judge
-from hearsay.cli.bench.record import Measurement, read
+from hearsay.bench.record import Measurement, read
 
 METHODS = ("dpsgd", "fedavg", "diloco", "sparseloco")
 LINKS = {"100mbit,40ms": 128, "20mbit,5ms": 128, "5mbit,50ms": 64}

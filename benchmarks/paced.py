@@ -13,10 +13,10 @@ from benchmarks.support.goals import Goal, judge
 from benchmarks.support.measuring import measuring
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.scripts.user_script import UserScript
-from hearsay.cli.bench.cases import WARMUP_ROUNDS, Options
-from hearsay.cli.bench.containers import build_images, require_containers, run_in_containers
-from hearsay.cli.bench.custom_file import file_request
-from hearsay.cli.bench.period import channel_wall_s
+from hearsay.bench.cases import WARMUP_ROUNDS, Options
+from hearsay.bench.containers import build_images, require_containers, run_in_containers
+from hearsay.bench.custom_file import file_request
+from hearsay.bench.period import channel_wall_s
 
 PACKET_LOSSES = (0.05, 0.3)
 STEP_WALL_S = 0.1

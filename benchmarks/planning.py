@@ -26,8 +26,8 @@ from coordinator.network.network import lay_out
 from coordinator.schedule.epochs import Epochs, Reports
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from node.learning.training import Trained
-from node.planner import Planner
 from node.radio.radio import RadioState
+from node.rounds.planner import Planner
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.experiment.sections.budget import Budget

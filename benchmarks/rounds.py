@@ -20,9 +20,9 @@ from benchmarks.support.checkouts import (
 from benchmarks.support.goals import Goal, Result, TimeRatio, judge
 from benchmarks.support.measuring import latency, measuring
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, Options, Request, parse_request, settings
-from hearsay.cli.bench.latency import measure_limits
-from hearsay.cli.bench.record import BenchRecord, over_limit
+from hearsay.bench.cases import WARMUP_ROUNDS, Case, Options, Request, parse_request, settings
+from hearsay.bench.latency import measure_limits
+from hearsay.bench.record import BenchRecord, over_limit
 
 GOALS = {
     ("100k", "zmq", "ideal"): 1.5,

@@ -27,7 +27,7 @@ from benchmarks.support.goals import Goal, judge
 from benchmarks.support.measuring import measuring
 from benchmarks.support.runs import RUN_WALL_S, environment
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.program import output_of
+from hearsay.bench.program import output_of
 from node.workloads.images.files import data_folder
 
 RELEASES = {"0.7": "aaff08b5", "0.8": "2145e48e", "0.9": "8551c0d2", "0.10": "ca02aba0"}

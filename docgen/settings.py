@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple, TypeAlias, get_args
 
 from docgen.help_text import as_markdown, bullets, table
-from hearsay.cli.docs.settings import describe
+from hearsay.manual.settings import describe
 from protocol.experiment.base.condition import Condition, When, alternatives
 from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.section import Section

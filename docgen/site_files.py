@@ -8,7 +8,7 @@ from mkdocs.structure.files import File, Files, InclusionLevel
 from mkdocs.structure.pages import Page
 
 from docgen import notebook
-from hearsay.cli.docs.contents import FOR_DEVELOPERS, PARTS, REFERENCE
+from hearsay.manual.contents import FOR_DEVELOPERS, PARTS, REFERENCE
 
 NOTEBOOK_PAGE = "study.md"
 

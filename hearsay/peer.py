@@ -30,8 +30,8 @@ from protocol.host.notes import name_program, note
 if TYPE_CHECKING:  # a script that runs alone loads none of these
     import torch
 
-    from node.connecting import Session
     from node.control.supervisor import Supervisor
+    from node.lifecycle.connecting import Session
     from node.script.epochs.loop import EpochLoop
     from node.script.first_rank.link import RankLink
     from node.script.first_rank.rounds import RankRounds

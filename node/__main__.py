@@ -15,7 +15,7 @@ from pydantic import TypeAdapter
 from pydantic_core import to_json
 
 from node.control.control import Leave
-from node.device_options import add_device_options, check_device_options, find_key
+from node.lifecycle.device_options import add_device_options, check_device_options, find_key
 from protocol.components.loader import explain_custom_error
 from protocol.errors import (
     EXIT_ALONE,
@@ -23,6 +23,7 @@ from protocol.errors import (
     EXIT_CANNOT_JOIN,
     EXIT_FAILED,
     EXIT_LEFT,
+    EXIT_SIGNAL,
     BadInput,
     CannotJoin,
     EndedAlone,
@@ -43,8 +44,6 @@ from protocol.stored.reading import stored_experiment
 from protocol.stored.remembered_policy import open_site_policy
 from protocol.stored.site import status_folder
 from protocol.wire.node_calls import ExportRequest, GenerationRequest, PredictionRequest
-
-EXIT_SIGNAL = 128
 
 
 def create_parser() -> argparse.ArgumentParser:

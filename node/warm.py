@@ -10,7 +10,7 @@ from protocol.experiment.files.overrides import with_overrides
 
 MODULES = (
     "node.commands.describe",
-    "node.device_options",
+    "node.lifecycle.device_options",
     "node.process",
     "node.workloads.downloads",
     "protocol.host.output",

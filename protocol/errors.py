@@ -24,6 +24,8 @@ EXIT_LEFT = 3
 """A device left before its start, or a script amid its loop: stopped, or too long without a coordinator."""
 EXIT_ALONE = 4
 EXIT_CANNOT_JOIN = 5
+EXIT_SIGNAL = 128
+"""Exit code after a signal: this value plus the signal's number."""
 
 
 class HearsayError(Exception):

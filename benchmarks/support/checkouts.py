@@ -15,8 +15,8 @@ import tomli_w
 
 from benchmarks.support.runs import RUN_WALL_S
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.cases import WARMUP_ROUNDS
-from hearsay.cli.bench.program import output_of
+from hearsay.bench.cases import WARMUP_ROUNDS
+from hearsay.bench.program import output_of
 from protocol.experiment.files.custom_options import Table
 
 THIS_CHECKOUT = Path(__file__).resolve().parents[2]

@@ -9,14 +9,14 @@ import typer
 from rich.console import Console
 
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.cases import Request
-from hearsay.cli.bench.containers import require_containers
-from hearsay.cli.bench.latency import Bench, measure_all
-from hearsay.cli.bench.measure import run_folder
-from hearsay.cli.bench.record import BenchRecord
-from hearsay.cli.bench.table import WIDTH, bench_tables, heading
-from hearsay.cli.exits import EXIT_SIGNAL, report_errors
-from protocol.errors import Interrupted
+from hearsay.bench.cases import Request
+from hearsay.bench.containers import require_containers
+from hearsay.bench.latency import Bench, measure_all
+from hearsay.bench.measure import run_folder
+from hearsay.bench.record import BenchRecord
+from hearsay.bench.table import WIDTH, bench_tables, heading
+from hearsay.cli.exits import report_errors
+from protocol.errors import EXIT_SIGNAL, Interrupted
 
 
 @contextmanager

@@ -20,8 +20,8 @@ import hearsay
 from benchmarks.support.diloco_ranks import torchft_manager
 from benchmarks.support.small_transformer import CONTEXT, Transformer
 from node.aggregation.aggregator import Outcome
-from node.averager import Averager
 from node.records.outputs import LocalUpdate
+from node.rounds.averager import Averager
 
 BATCH_SIZE = 16
 LEARNING_RATE = 0.001

@@ -1,1 +1,1 @@
-"""The commands of `hearsay`: for each its options, and the logic that no other tool needs."""
+"""The commands of `hearsay`, one file for each: it parses the options, and calls a function."""

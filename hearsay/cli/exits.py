@@ -11,9 +11,6 @@ from protocol.host.extras import needing_node
 from protocol.host.out_of_memory import explaining_out_of_memory
 from protocol.host.output import require_output
 
-EXIT_SIGNAL = 128
-"""Exit code after a signal: this value plus the signal's number."""
-
 
 @contextmanager
 def report_errors(*, result_on_stdout: bool = True) -> Iterator[None]:

@@ -8,9 +8,9 @@ import typer
 
 from hearsay.cli.exits import report_errors
 from hearsay.cli.options import AsJson, Figure, File, Overrides
-from hearsay.cli.results.serve import Port
 from hearsay.cli.run import NEEDS_OUT, Live, Out, Resumes, print_outcome, serving_page
 from hearsay.cli.script_command import NEEDS_DASHES, command_after_dashes
+from hearsay.cli.serve import Port
 from hearsay.cli.usage import parse_baselines, script_command
 from protocol.errors import BadInput
 

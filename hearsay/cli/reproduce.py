@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from hearsay.cli.exits import EXIT_SIGNAL, report_errors
-from protocol.errors import EXIT_FAILED
+from hearsay.cli.exits import report_errors
+from protocol.errors import EXIT_FAILED, EXIT_SIGNAL
 
 
 def reproduce(

@@ -9,8 +9,8 @@ from math import inf
 from pathlib import Path
 
 from hearsay.shards.request import ask_coordinator
-from node.__main__ import EXIT_SIGNAL, exit_code_of
-from protocol.errors import BadInput, CannotJoin, FrameError
+from node.__main__ import exit_code_of
+from protocol.errors import EXIT_SIGNAL, BadInput, CannotJoin, FrameError
 from protocol.host.network.invitations import ASK_EXPERIMENT, Invitation, parse_address
 from protocol.host.network.peer_invitations import PeerInvitation, read_invitation
 from protocol.host.notes import say

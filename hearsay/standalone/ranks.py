@@ -23,9 +23,9 @@ from hearsay.standalone.mesh import Contact
 from hearsay.standalone.rendezvous import Rendezvous
 from hearsay.standalone.session import Setup, open_session
 from hearsay.standalone.supervisor import Standalone
-from node.connecting import Session
 from node.host.addresses import own_address
 from node.host.process_info import ProcessInfo, TorchrunEnv, torchrun
+from node.lifecycle.connecting import Session
 from node.script.group import Group, exchanges_shards, require_several_devices
 from node.transport.process_group import launcher_store
 from protocol.errors import BadInput, RunError

@@ -12,10 +12,10 @@ from hearsay.standalone.presence_thread import PresenceThread
 from hearsay.standalone.site_log import SiteLog
 from hearsay.standalone.starts import StartPlanner
 from hearsay.standalone.supervisor import Standalone
-from node.connecting import Session
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import SiteFolder
 from node.host.site_lock import serving_run
+from node.lifecycle.connecting import Session
 from node.site.admission import Admission
 from node.site.gate import Gate
 from node.transport.zmq import create_context

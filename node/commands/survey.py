@@ -12,7 +12,7 @@ from torch.cuda import nccl
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from node.aggregation.methods.custom import with_declared_method
-from node.assembly import prepare_custom_components
+from node.builtin.assembly import prepare_custom_components
 from node.host.gpu_trial import why_no_gpus
 from node.learning.inputs import Inputs, forward
 from node.learning.model.flat_model import FlatModel

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from torch import nn
 
-from node.averager import Averager
+from node.rounds.averager import Averager
 from node.script.checks.agreement import Agreement, StartRecord
 from node.script.checks.meanings import Meanings
 from node.script.checks.sketch import sketch_of

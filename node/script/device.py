@@ -10,14 +10,14 @@ from typing import Any
 
 import torch
 
-from node.connecting import Session
 from node.control.control import Leave, as_failed
 from node.control.supervisor import Supervisor
-from node.custom_components import try_averaging_parts
 from node.host.processor import name_processors
 from node.learning.model.flops import estimate_flops
 from node.learning.model.roles import named_tensors
-from node.life_cycle import accept_run, has_returned, require_exchange, take_part
+from node.lifecycle.connecting import Session
+from node.lifecycle.custom_components import try_averaging_parts
+from node.lifecycle.stages import accept_run, has_returned, require_exchange, take_part
 from node.records.outputs import save_parameters
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts

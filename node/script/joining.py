@@ -6,8 +6,8 @@ from typing import Self
 
 from pydantic import BaseModel
 
-from node.connecting import Session
 from node.control.supervisor import Supervisor
+from node.lifecycle.connecting import Session
 from protocol.errors import HearsayError
 from protocol.experiment.checks.traits import EXACT_AVERAGE, is_possible
 from protocol.experiment.participation import has_stale_clients, may_rest

@@ -5,12 +5,12 @@ from math import isfinite
 
 import torch
 
-from node.averager import Averager
 from node.host.checkpoint import State
 from node.learning.training import Trained, processor_clock
 from node.learning.update_weights import averages_exactly, scale_update_
-from node.planner import LocalWork
 from node.records.outputs import LocalUpdate
+from node.rounds.averager import Averager
+from node.rounds.planner import LocalWork
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
 from node.script.model import ScriptModel

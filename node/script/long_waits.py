@@ -4,7 +4,7 @@ from contextlib import suppress
 from math import inf
 from time import monotonic
 
-from node.averager import Averager
+from node.rounds.averager import Averager
 from protocol.host.notes import LONG_WAIT, say
 
 MIN_WALL_S = 10.0

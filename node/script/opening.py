@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from copy import deepcopy
 
-from node.averager import Averager
 from node.host.checkpoint import State
-from node.planner import LocalWork
+from node.rounds.averager import Averager
+from node.rounds.planner import LocalWork
 from protocol.experiment.experiment import Experiment
 
 

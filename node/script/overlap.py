@@ -1,4 +1,4 @@
-"""The rounds of a script with `aggregation.overlap_steps`; node/overlap.py has the rule."""
+"""The rounds of a script with `aggregation.overlap_steps`; node/rounds/overlap.py has the rule."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -9,7 +9,7 @@ import torch
 from node.aggregation.collective.calls import Meeting
 from node.host.checkpoint import State
 from node.host.pieces import in_pieces
-from node.overlap import BackgroundExchange
+from node.rounds.overlap import BackgroundExchange
 from node.script.plain_torch import plain_torch
 from node.script.rounds import ScriptRounds
 from protocol.errors import HearsayError

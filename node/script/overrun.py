@@ -1,7 +1,7 @@
 """Keeps a restarted script from training the common model after the loops of its neighbours have ended."""
 # See docs/decisions/0340-scripts-continue-from-the-newest-model.md
 
-from node.averager import Averager
+from node.rounds.averager import Averager
 from node.script.local_steps import LocalSteps
 from protocol.host.notes import warn
 

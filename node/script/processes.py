@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from threading import Event
 
-from node.connecting import Session
 from node.control.supervisor import Supervisor
+from node.lifecycle.connecting import Session
 from node.script.device import run_script
 from node.script.first_rank.link import RankLink
 from node.script.first_rank.rounds import RankRounds

@@ -13,12 +13,12 @@ import torch
 from node.aggregation.aggregator import Outcome
 from node.aggregation.collective.calls import Call, Meeting
 from node.aggregation.correction import steps_scale
-from node.averager import Averager
 from node.control.control import Leave, Terminated
 from node.host.checkpoint import Forms, State, forms_of, plain_state
 from node.learning.task import numbers_in
-from node.planner import LocalWork
 from node.records.outputs import LocalUpdate, Reporter
+from node.rounds.averager import Averager
+from node.rounds.planner import LocalWork
 from node.script.beginning import Beginning, announce_late
 from node.script.calls import CALL_NAMES, IN_EPOCHS, ScriptCalls, require_exact_average
 from node.script.checks.checks import Checks

@@ -8,14 +8,14 @@ from threading import Event
 from typing import NoReturn
 from urllib.parse import urlsplit
 
-from node.connecting import Session, session_of
 from node.control.control import Control
-from node.device_options import add_device_options, check_device_options, find_key
 from node.host.addresses import own_address
 from node.host.process_info import ProcessInfo, torchrun
 from node.host.site_folder import SiteFolder
 from node.host.site_lock import serving_run
 from node.host.site_progress import SiteProgress
+from node.lifecycle.connecting import Session, session_of
+from node.lifecycle.device_options import add_device_options, check_device_options, find_key
 from node.transport.zmq import create_context
 from protocol.errors import BadInput
 from protocol.host.notes import say

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from node.connecting import Session
 from node.control.supervisor import Supervisor
+from node.lifecycle.connecting import Session
 from node.script.checks.meanings import OwnMeanings
 from node.script.model import ScriptModel
 from node.script.trainer_facts import trainer_facts

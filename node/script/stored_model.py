@@ -11,10 +11,10 @@ from pathlib import Path
 
 import torch
 
-from node.averager import Averager
 from node.host.checkpoint import DamagedCheckpoint, State, read_checkpoint, write_checkpoint
 from node.host.processor import CPU
 from node.radio.packets import is_finite
+from node.rounds.averager import Averager
 from node.script.epochs.stored import EpochFiles, StoredEpochs
 from node.script.model import ScriptModel
 from node.script.restart_watch import RestartWatch

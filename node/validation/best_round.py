@@ -8,9 +8,9 @@ sides of that difference cover the same samples when devices are lost or join.
 from math import isfinite, nan
 
 from node.aggregation.collective.calls import Call, Meeting
-from node.averager import Averager
 from node.host.checkpoint import State
 from node.learning.training import Trainer
+from node.rounds.averager import Averager
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.checks.traits import final_average_advice
 from protocol.host.notes import warn

@@ -11,12 +11,12 @@ from dataclasses import replace
 import torch
 
 from node.aggregation.collective.calls import Call, Meeting
-from node.averager import Averager
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel
 from node.learning.source import Share
 from node.learning.task import Task
 from node.learning.training import Trainer
+from node.rounds.averager import Averager
 from protocol.experiment.participation import learners
 from protocol.experiment.sections.learning import Training
 from protocol.host.notes import warn

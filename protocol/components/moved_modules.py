@@ -14,7 +14,6 @@ MOVED = {
     "coordinator.calibration": "hearsay.planning.calibration",
     "coordinator.cli": "hearsay.cli.app",
     "coordinator.commands": "hearsay.cli",
-    "coordinator.commands.bench.own_file": "hearsay.cli.bench.custom_file",
     "coordinator.commands.fleet.waiting": "hearsay.waiting",
     "coordinator.launch.render": "hearsay.deploy",
     "coordinator.page": "hearsay.dashboard",

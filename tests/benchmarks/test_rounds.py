@@ -5,7 +5,7 @@ import tomli_w
 
 import hearsay
 from benchmarks.rounds import GOALS
-from hearsay.cli.bench.cases import Case, settings
+from hearsay.bench.cases import Case, settings
 
 
 @pytest.mark.parametrize(("params", "transport", "radio"), GOALS)

@@ -14,7 +14,7 @@ from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset,
 
 from coordinator.launch.scripts.launcher import variables_of
 from hearsay import BadInput, device_seed, join, shard
-from hearsay.cli.fleet.issuing_peers import invite_peers
+from hearsay.fleet.issuing_peers import invite_peers
 from protocol.experiment.files.toml_file import dump
 from protocol.host.notes import note
 from protocol.partition import partition

@@ -10,7 +10,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hearsay.cli.doctor.gpu_runs import TOLERANCE
+from hearsay.doctor.gpu_runs import TOLERANCE
 from node.radio.packets import decode_packets, encode_packets, finite
 from node.transport.lender import Lender
 from node.transport.payloads import BufferPool, in_host_memory

@@ -41,4 +41,4 @@ def test_one_place_builds(message):
     calls = [
         (file, node) for file, node in nodes_of_files_with([f"{message}("]) if isinstance(node, ast.Call)
     ]
-    assert [file for file, call in calls if ast.unparse(call.func) == message] == ["node/life_cycle.py"]
+    assert [file for file, call in calls if ast.unparse(call.func) == message] == ["node/lifecycle/stages.py"]

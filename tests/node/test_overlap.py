@@ -6,8 +6,8 @@ import torch
 from pydantic import ValidationError
 
 import hearsay
-from node.averager import Averager
 from node.learning.model.flat_model import flatten
+from node.rounds.averager import Averager
 from protocol.experiment.sections.learning import Model
 from protocol.experiment.workers import can_share_processes
 from protocol.host.notes import warn

@@ -169,7 +169,9 @@ def watched_steps(*settings):
     watching = (f"task.kind={__file__}:Watching", "training.batch_size=2", "device.cycles_per_sample=1000")
     table = own_data("persons") | {"training": {"local_epochs": 1, "evaluate_every": 0}}
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("node.assembly.unused_results", lambda *_: ())  # its trial would count as a step
+        patch.setattr(
+            "node.builtin.assembly.unused_results", lambda *_: ()
+        )  # its trial would count as a step
         run = rehearse(standing_in(*watching, *settings, table=table))
     steps = defaultdict(list)
     for (person,), *step in seen["steps"]:
@@ -192,7 +194,7 @@ def test_a_device_trains_on_the_client_that_it_reports_and_pays_for_its_samples(
 
 def test_batches_and_global_draws_depend_on_client_and_round_but_not_on_the_device(monkeypatch):
     _, steps = watched_steps(*IDEAL)
-    monkeypatch.setattr("node.stand_in.cohort", lambda *arguments: cohort(*arguments)[::-1])
+    monkeypatch.setattr("node.builtin.stand_in.cohort", lambda *arguments: cohort(*arguments)[::-1])
     assert watched_steps(*IDEAL)[1] == steps
     draws = [draw for own in steps.values() for _, draw in own]
     assert len(set(draws)) == len(draws)

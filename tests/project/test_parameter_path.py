@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import torch
 
-from node.agent import Agent
+from node.builtin.agent import Agent
 from protocol.experiment.sections.radio import Radio
 from protocol.wire.device_stats import DeviceStats
 from tests.support import ROOT, rehearsal

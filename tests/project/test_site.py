@@ -12,7 +12,7 @@ from markdown import markdown
 from mkdocs.config import load_config
 
 from docgen import formulas
-from hearsay.cli.docs.contents import FOR_DEVELOPERS, PARTS
+from hearsay.manual.contents import FOR_DEVELOPERS, PARTS
 from tests.support import ROOT
 
 

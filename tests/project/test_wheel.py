@@ -11,13 +11,13 @@ from zipfile import ZipFile
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 
-from hearsay.cli.init.examples import examples
+from hearsay.scaffold.examples import examples
 from tests.support import ROOT
 
 BUNDLED = """\
 import experiments.mine
-from hearsay.cli.doctor.doctor import QUICKSTART
-from hearsay.cli.init.examples import examples
+from hearsay.doctor.doctor import QUICKSTART
+from hearsay.scaffold.examples import examples
 from hearsay.papers.papers import PAPERS
 
 files = [one.file for paper in PAPERS.values() for one in paper.quick()]

@@ -12,8 +12,8 @@ from safetensors.torch import load_file
 
 import hearsay
 from coordinator.results.outcome import report
-from hearsay.cli.bench.comparison.compare import compare_records
-from hearsay.cli.bench.record import read as read_bench
+from hearsay.bench.comparison.compare import compare_records
+from hearsay.bench.record import read as read_bench
 from node.host.checkpoint import read_checkpoint, write_checkpoint
 from protocol.stored.version import FORMAT, check_format
 from tests.support.runs import contents, events, parameters
@@ -128,7 +128,7 @@ def test_repeated_sweep_keeps_its_runs(stored, release):
 
 
 def test_benchmarks_with_other_stages_are_compared(stored, monkeypatch):
-    monkeypatch.setattr("hearsay.cli.bench.comparison.compare.real", lambda p: [True] * len(p))
+    monkeypatch.setattr("hearsay.bench.comparison.compare.real", lambda p: [True] * len(p))
     old, new = (read_bench(stored / release / "bench") for release in RELEASES)
     assert compare_records(new, old, names=("new", "old")).differences[0].where
 

@@ -13,8 +13,8 @@ from safetensors.torch import save_file
 from hearsay.sweeps.analysis.export import write_tables
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
-from node.assembly import prepare_custom_components
-from node.custom_components import with_custom_components_from_disk
+from node.builtin.assembly import prepare_custom_components
+from node.lifecycle.custom_components import with_custom_components_from_disk
 from node.workloads.trained import build_model, load_trained
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment

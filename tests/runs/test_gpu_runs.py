@@ -14,7 +14,7 @@ from pydantic import BaseModel
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources.gpus import Gpu, Seen
-from hearsay.cli.doctor import gpu_runs
+from hearsay.doctor import gpu_runs
 from protocol.experiment.base.custom_component import CustomComponent, is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
@@ -43,7 +43,7 @@ def synchronize():
 torch.cuda.current_stream = lambda number: types.SimpleNamespace(synchronize=synchronize)
 """
 WITHOUT_BASELINE = """\
-from hearsay.cli.bench import figure, latency, record
+from hearsay.bench import figure, latency, record
 times = dict.fromkeys(("baseline_wall_s", "zmq_wall_s", "gloo_wall_s", "copy_wall_s"), 1.0)
 latency.measure_limits = lambda size, repeat, **_: record.Limits(repeat=repeat, **times)
 figure.draw = lambda record, path: None

@@ -10,7 +10,7 @@ from torch import nn
 from torch.utils.data import DataLoader, StackDataset
 
 import hearsay
-from hearsay.cli.doctor.gpu_runs import TOLERANCE
+from hearsay.doctor.gpu_runs import TOLERANCE
 from tests.support import group_script
 from tests.support.gpu_host import BACKEND, needs_gpus
 from tests.support.jobs import job_of, parallel

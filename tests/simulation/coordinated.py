@@ -22,9 +22,9 @@ from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinishe
 from coordinator.results.log.event_log import read_events
 from coordinator.results.summary.summary import Summary
 from coordinator.results.summary.table import print_summary
-from hearsay.cli.fleet.issuing import invitation_file, update_invitations
-from hearsay.cli.fleet.join import join
+from hearsay.cli.join import join
 from hearsay.cli.run import resume, run
+from hearsay.fleet.issuing import invitation_file, update_invitations
 from hearsay.terminal.live_view import LiveView
 from node.__main__ import main
 from protocol.experiment.files.resolve import parse

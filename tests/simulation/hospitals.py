@@ -14,12 +14,12 @@ import typer
 import hearsay.dry_run.policy_draft
 import hearsay.dry_run.text  # they are imported late, and only loaded modules get substitutes
 import hearsay.standalone.invited  # noqa: F401
-from hearsay.cli.fleet import issuing_peers
-from hearsay.cli.fleet.invite import invite
-from hearsay.cli.fleet.issuing import invitation_file
-from hearsay.cli.fleet.join import join
+from hearsay.cli.invite import invite
+from hearsay.cli.join import join
 from hearsay.cli.run import run
 from hearsay.dry_run.__main__ import dry_run
+from hearsay.fleet import issuing_peers
+from hearsay.fleet.issuing import invitation_file
 from hearsay.standalone.__main__ import run_site
 from node.__main__ import exit_code_of, main
 from node.commands.describe import schema_of_sites

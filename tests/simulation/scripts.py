@@ -11,7 +11,7 @@ import hearsay
 import hearsay.peer
 import node.script.processes
 import node.script.session  # noqa: F401  # these are imported late, and only loaded modules get substitutes
-from hearsay.cli.fleet.issuing import invitation_file
+from hearsay.fleet.issuing import invitation_file
 from hearsay.sigterm import SigtermWatch
 from node.__main__ import exit_code_of
 from node.script.device import run_script

@@ -11,12 +11,12 @@ from random import Random
 import numpy as np
 
 import hearsay
-from hearsay.cli.fleet.issuing import invitation_file
-from hearsay.cli.fleet.join import join
+from hearsay.cli.join import join
+from hearsay.fleet.issuing import invitation_file
 from node.aggregation.secure.aggregator import ROUND_CALL
 from node.aggregation.secure.masks import SCALE, Masks
-from node.averager import Averager
 from node.peers.neighbours import Peers
+from node.rounds.averager import Averager
 from protocol.errors import FrameError
 from protocol.wire.deflate import inflate
 from protocol.wire.frame import Kind

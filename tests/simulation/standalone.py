@@ -12,8 +12,8 @@ import hearsay.standalone.invited  # noqa: F401  # it is imported late, and only
 from coordinator.results.log.event_log import read_events
 from coordinator.results.outcome import report
 from coordinator.results.sites.merge import merge_sites
-from hearsay.cli.fleet.issuing_peers import invite_peers, revoke_peers
-from hearsay.cli.fleet.join import join
+from hearsay.cli.join import join
+from hearsay.fleet.issuing_peers import invite_peers, revoke_peers
 from hearsay.standalone.__main__ import run_site
 from hearsay.standalone.neighbourhood import MIN_SILENCE_WALL_S
 from node.__main__ import exit_code_of

@@ -7,9 +7,9 @@ import pytest
 import torch
 
 import hearsay
-from hearsay.cli.fleet.issuing import invitation_file
 from hearsay.dry_run.preview import Preview
 from hearsay.dry_run.text import describe
+from hearsay.fleet.issuing import invitation_file
 from node.script.checks.agreement import Agreement, StartRecord
 from node.script.trainer_facts import TrainerFacts, joining_with
 from protocol.experiment.site_policy.policy import SitePolicy

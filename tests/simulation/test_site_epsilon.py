@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from hearsay.cli.app import app
-from hearsay.cli.fleet.folder_health import read_health
+from hearsay.fleet.folder_health import read_health
 from node.learning.privacy.library import opacus
 from node.records.privacy_ledger import PrivacyLedger
 from protocol.errors import RunError

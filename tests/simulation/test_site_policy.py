@@ -12,9 +12,9 @@ from typer.testing import CliRunner
 
 import hearsay
 from hearsay.cli.app import app
-from hearsay.cli.fleet.folder_health import read_health
-from hearsay.cli.fleet.issuing import update_invitations
-from hearsay.cli.results.trained import choose_model
+from hearsay.cli.trained import choose_model
+from hearsay.fleet.folder_health import read_health
+from hearsay.fleet.issuing import update_invitations
 from node.site.gate import KEPT_TEXT, Gate
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput

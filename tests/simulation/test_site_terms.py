@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 import hearsay
 from coordinator.results.folder.run_folder import has_run, new_run_id
 from hearsay.cli.app import app
-from hearsay.cli.fleet.issuing import update_invitations
+from hearsay.fleet.issuing import update_invitations
 from node.workloads.export import export_model
 from node.workloads.trained import load_of_run
 from protocol.errors import BadInput

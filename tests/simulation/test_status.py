@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from hearsay.cli.fleet import folder_health
+from hearsay.fleet import folder_health
 from tests.simulation.plan import COORDINATOR, Fault, Plan
 from tests.simulation.runner import FLEETS
 from tests.simulation.system import EPOCH_S

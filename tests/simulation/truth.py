@@ -10,9 +10,9 @@ from math import ceil, inf
 import numpy as np
 
 from node.aggregation.collective.calls import Collective, Meeting
-from node.averager import Averager
-from node.create import create_averager
 from node.learning.step_timer import StepTimer
+from node.rounds.averager import Averager
+from node.rounds.create import create_averager
 from tests.simulation.kernel import Process, running
 
 HEARTBEAT_S = 0.25

@@ -3,8 +3,8 @@
 import numpy as np
 
 from coordinator.results.log.events import Started
-from hearsay.cli.bench.cases import Case
-from hearsay.cli.bench.record import (
+from hearsay.bench.cases import Case
+from hearsay.bench.record import (
     BenchRecord,
     CaseRecord,
     Environment,
@@ -14,7 +14,7 @@ from hearsay.cli.bench.record import (
     SizeRecord,
     Times,
 )
-from hearsay.cli.bench.rounds import STAGES
+from hearsay.bench.rounds import STAGES
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.files.toml_text import TomlText
 

@@ -60,7 +60,7 @@ PRELOAD = (
     "protocol.metrics",
     "protocol.stored.remembered_policy",
     "hearsay.comparison",
-    "node.device_options",
+    "node.lifecycle.device_options",
     "node.commands.describe",
     "node.workloads.tables.formats",
     "node.workloads.tables.roles",

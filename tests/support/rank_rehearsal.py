@@ -76,7 +76,7 @@ def rehearse_over(kind, experiment, **options):
         patch.setattr(rehearsal._Desk, "receive", receive_in_turn)
         patch.setattr(rehearsal._Line, "wait", lambda *_: None)
         patch.setattr("node.aggregation.exchange_loop.FLUSH_WALL_S", 0.0)
-        patch.setattr("node.connecting.attend", lambda _: False)
+        patch.setattr("node.lifecycle.connecting.attend", lambda _: False)
         if kind == "nccl":
             patch.setattr(TorchTransport, "meet", meet_with_gpu)
             patch.setattr(dist, "ProcessGroupNCCL", HostNccl, raising=False)

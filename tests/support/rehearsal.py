@@ -19,10 +19,10 @@ from coordinator.network.network import lay_out
 from coordinator.results.folder.resume_point import ResumePoint, find_resume_point
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.log.events import Consensus, Left
-from node.assembly import run_device
-from node.connecting import session_of
+from node.builtin.assembly import run_device
 from node.control.control import Control
 from node.host.process_info import SHARED_PROCESS
+from node.lifecycle.connecting import session_of
 from node.transport.transport import Transport
 from node.workloads.data.datasets import forget_data
 from protocol.errors import RunError
@@ -283,12 +283,12 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
         def opened(context, bind, *, name, **_):
             yield ports[int(name)]
 
-        patch.setattr("node.connecting.ZmqTransport.open", opened)
+        patch.setattr("node.lifecycle.connecting.ZmqTransport.open", opened)
         # Custom components stay in their files: there is no run folder with copies.
-        patch.setattr("node.life_cycle.with_custom_components_from_disk", lambda welcome, _: welcome)
+        patch.setattr("node.lifecycle.stages.with_custom_components_from_disk", lambda welcome, _: welcome)
         # Devices share a process, and so the data.
-        patch.setattr("node.assembly.forget_data", lambda: None)
-        patch.setattr("node.assembly.return_free_memory", lambda: None)
+        patch.setattr("node.builtin.assembly.forget_data", lambda: None)
+        patch.setattr("node.builtin.assembly.return_free_memory", lambda: None)
 
         sessions = {}
         patch.setattr("hearsay.peer._find_run", lambda *_, **__: (nullcontext(sessions[get_ident()]), None))

@@ -68,7 +68,7 @@ def _record_built_in_run(experiment):
         return loss_of(task, module, batch)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("node.assembly.build_model", build)
+        patch.setattr("node.builtin.assembly.build_model", build)
         patch.setattr(Classification, "loss", loss)
         return rehearse(experiment), devices
 

@@ -23,7 +23,7 @@ from time import monotonic, sleep
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.scripts.process import LocalScript
 from coordinator.launch.scripts.script_output import Echo
-from protocol.errors import Interrupted
+from protocol.errors import EXIT_SIGNAL, Interrupted
 
 PIPE = "coordinator"
 """The pipe in the common folder that the coordinator's container holds open (docker/entrypoint.py)."""
@@ -32,7 +32,6 @@ LISTEN_WALL_S = 120.0
 LOOK_WALL_S = 0.1
 EXIT_NOT_STARTED = 127
 """The code with which shells report a command that they cannot start."""
-EXIT_SIGNAL = 128
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """The rule by which a device spends its budgets on local steps.
 
-Devices apply it to the costs that they measure (node/planner.py), and plans to the expected ones.
+Devices apply it to the costs that they measure (node/rounds/planner.py), and plans to the expected ones.
 """
 
 from dataclasses import dataclass, field, replace

@@ -22,8 +22,8 @@ from coordinator.launch.launcher import ExternalLauncher, ExternalProcesses, Loc
 from coordinator.network.network import lay_out
 from coordinator.results.folder.run_folder import RunFolder
 from hearsay import shard, waiting
-from hearsay.cli.fleet.issuing import update_invitations
-from hearsay.cli.fleet.join import join
+from hearsay.cli.join import join
+from hearsay.fleet.issuing import update_invitations
 from hearsay.planning.calibration import NullView
 from node.control.control import Control
 from protocol.errors import BadInput, Interrupted

@@ -17,9 +17,9 @@ from coordinator.launch.resources.footprint import CUDA_HOST_BYTES, footprint
 from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.resources.memory import suggest_workers
 from coordinator.launch.resources.placement import GIB, place
-from hearsay.cli.doctor.doctor import examine
 from hearsay.deploy.kubernetes import Cluster, render_kubernetes
 from hearsay.deploy.slurm import render_slurm
+from hearsay.doctor.doctor import examine
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import worker_size
@@ -182,7 +182,7 @@ def on_gpus(monkeypatch):
             "protocol.host.memory.free_memory_bytes": host_gib * GIB,
             "coordinator.launch.resources.memory.free_memory_bytes": host_gib * GIB,
             "coordinator.launch.resources.placement.free_memory_bytes": host_gib * GIB,
-            "hearsay.cli.doctor.doctor.probe": facts,
+            "hearsay.doctor.doctor.probe": facts,
         }.items():
             monkeypatch.setattr(name, lambda *_, value=value: value)
         diagnosis = examine(experiment, None, None, is_placement_open=is_open)

@@ -17,7 +17,7 @@ from coordinator.results.log.thinning import thin
 from coordinator.results.summary import traffic_tables
 from coordinator.results.summary.summary import Summary, summarise
 from coordinator.results.summary.table import print_summary
-from hearsay.cli.bench.table import bench_tables
+from hearsay.bench.table import bench_tables
 from protocol.experiment.experiment import Experiment
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
 from protocol.wire.traffic import LinkTraffic

@@ -17,10 +17,10 @@ from rich.console import Console
 from coordinator.control.interrupt import Interrupt
 from coordinator.results.history.history import history
 from coordinator.results.log.events import Ended, Started
-from hearsay.cli.bench import latency
-from hearsay.cli.bench import probe as probes
-from hearsay.cli.bench.capacity import require_capacity
-from hearsay.cli.bench.cases import (
+from hearsay.bench import latency
+from hearsay.bench import probe as probes
+from hearsay.bench.capacity import require_capacity
+from hearsay.bench.cases import (
     RADIOS,
     TRANSPORTS,
     Case,
@@ -30,12 +30,12 @@ from hearsay.cli.bench.cases import (
     order,
     parse_request,
 )
-from hearsay.cli.bench.figure import draw
-from hearsay.cli.bench.link import Link
-from hearsay.cli.bench.measure import RunMeasurement
-from hearsay.cli.bench.models import PARAMS, num_parameters, parse_params
-from hearsay.cli.bench.probe import Probe, Reading, pss_bytes
-from hearsay.cli.bench.record import (
+from hearsay.bench.figure import draw
+from hearsay.bench.link import Link
+from hearsay.bench.measure import RunMeasurement
+from hearsay.bench.models import PARAMS, num_parameters, parse_params
+from hearsay.bench.probe import Probe, Reading, pss_bytes
+from hearsay.bench.record import (
     BenchRecord,
     CaseRecord,
     Environment,
@@ -49,8 +49,8 @@ from hearsay.cli.bench.record import (
     read,
     write,
 )
-from hearsay.cli.bench.rounds import STAGES, after_warmup, times
-from hearsay.cli.bench.table import bench_tables, heading
+from hearsay.bench.rounds import STAGES, after_warmup, times
+from hearsay.bench.table import bench_tables, heading
 from node.bench.baseline import CLASSES, SIZES, Work
 from node.workloads.models.build import build
 from node.workloads.trained import build_model

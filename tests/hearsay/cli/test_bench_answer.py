@@ -7,13 +7,13 @@ import pytest
 from rich.console import Console
 
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.answer import print_bench
-from hearsay.cli.bench.bottleneck import PARTS, bottleneck
-from hearsay.cli.bench.cases import Case, Request, experiment
-from hearsay.cli.bench.latency import Bench
-from hearsay.cli.bench.link import parse_link
-from hearsay.cli.bench.record import Prediction, SizeRecord, Times
-from hearsay.cli.bench.rounds import STAGES
+from hearsay.bench.answer import print_bench
+from hearsay.bench.bottleneck import PARTS, bottleneck
+from hearsay.bench.cases import Case, Request, experiment
+from hearsay.bench.latency import Bench
+from hearsay.bench.link import parse_link
+from hearsay.bench.record import Prediction, SizeRecord, Times
+from hearsay.bench.rounds import STAGES
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat
 from protocol.experiment.files.toml_file import load
@@ -45,7 +45,7 @@ def run_of(*devices, repeat=0, **changes):
 
 @pytest.fixture
 def printed(monkeypatch, tmp_path):
-    monkeypatch.setattr("hearsay.cli.bench.figure.draw", lambda record, path: None)
+    monkeypatch.setattr("hearsay.bench.figure.draw", lambda record, path: None)
 
     def show(record, wanted=None, **options):
         request = Request({case.case: wanted or experiment(CASES[0], 9) for case in record.cases}, 4, 3)

@@ -9,10 +9,10 @@ import pytest
 from rich.console import Console
 from scipy import stats
 
-from hearsay.cli.bench.comparison.compare import QUANTITIES, compare_records
-from hearsay.cli.bench.comparison.table import comparison_table
-from hearsay.cli.bench.comparison.welch import ratios_of, real
-from hearsay.cli.bench.record import SizeRecord, read, write
+from hearsay.bench.comparison.compare import QUANTITIES, compare_records
+from hearsay.bench.comparison.table import comparison_table
+from hearsay.bench.comparison.welch import ratios_of, real
+from hearsay.bench.record import SizeRecord, read, write
 from protocol.errors import BadInput
 from tests.support import ROOT
 from tests.support.bench_records import (

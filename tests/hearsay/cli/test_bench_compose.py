@@ -10,9 +10,9 @@ import yaml
 
 from benchmarks.compose import BUILD_WALL_S, build_images
 from coordinator.control.interrupt import Interrupt
-from hearsay.cli.bench.cases import Options, order, parse_request
-from hearsay.cli.bench.containers import _write_cluster, require_containers
-from hearsay.cli.bench.record import over_local
+from hearsay.bench.cases import Options, order, parse_request
+from hearsay.bench.containers import _write_cluster, require_containers
+from hearsay.bench.record import over_local
 from protocol.errors import BadInput
 from tests.support.bench_records import make_case, make_measurement, make_record
 from tests.support.rendering import ALIKE, SURVEY, experiment
@@ -32,7 +32,7 @@ def test_containers_are_measured_beside_local_run():
 
 
 def test_cluster_has_no_page(tmp_path, monkeypatch):
-    monkeypatch.setattr("hearsay.cli.bench.containers._survey", lambda _: SURVEY)
+    monkeypatch.setattr("hearsay.bench.containers._survey", lambda _: SURVEY)
     file = _write_cluster(experiment(**ALIKE), None, tmp_path)
     services = yaml.safe_load(file.read_text())["services"]
     assert list(services) == ["coordinator", "node"]

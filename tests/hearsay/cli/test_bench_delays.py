@@ -13,8 +13,8 @@ pytestmark = [pytest.mark.processes, pytest.mark.long]
 PROGRAM = """\
 import sys
 from pathlib import Path
-from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, experiment
-from hearsay.cli.bench.measure import measure_run
+from hearsay.bench.cases import WARMUP_ROUNDS, Case, experiment
+from hearsay.bench.measure import measure_run
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch import fork_server
 fork_server.PRELOAD.append("tests.support.slow_stages")

@@ -6,12 +6,12 @@ from io import StringIO
 import pytest
 from rich.console import Console
 
-from hearsay.cli.bench.cases import Case, Options, order
-from hearsay.cli.bench.comparison.compare import compare_records
-from hearsay.cli.bench.custom_file import file_request
-from hearsay.cli.bench.record import SizeRecord
-from hearsay.cli.bench.rounds import shown_stages
-from hearsay.cli.bench.table import bench_tables
+from hearsay.bench.cases import Case, Options, order
+from hearsay.bench.comparison.compare import compare_records
+from hearsay.bench.custom_file import file_request
+from hearsay.bench.record import SizeRecord
+from hearsay.bench.rounds import shown_stages
+from hearsay.bench.table import bench_tables
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from tests.support.bench_records import make_case, make_limits, make_measurement, make_quantiles, make_record

@@ -6,11 +6,11 @@ import pytest
 
 from coordinator.results.history.history import history
 from coordinator.results.log.events import Edge, Ended, Scheduled
-from hearsay.cli.bench.cases import WARMUP_ROUNDS
-from hearsay.cli.bench.link import WIRE_BYTES_PER_BYTE, Link, parse_link
-from hearsay.cli.bench.prediction import predict, require_predictable
-from hearsay.cli.bench.record import Times
-from hearsay.cli.bench.traffic import traffic_of
+from hearsay.bench.cases import WARMUP_ROUNDS
+from hearsay.bench.link import WIRE_BYTES_PER_BYTE, Link, parse_link
+from hearsay.bench.prediction import predict, require_predictable
+from hearsay.bench.record import Times
+from hearsay.bench.traffic import traffic_of
 from protocol.errors import BadInput
 from tests.support.bench_records import experiment_with, make_measurement, make_quantiles, make_started
 from tests.support.builders import make_link, make_report

@@ -5,11 +5,11 @@ import pytest
 from coordinator.results.history.history import history
 from coordinator.results.log.events import Ended
 from coordinator.results.summary.validity import late_warnings
-from hearsay.cli.bench.cases import WARMUP_ROUNDS, Options
-from hearsay.cli.bench.custom_file import file_request
-from hearsay.cli.bench.latency import _projected
-from hearsay.cli.bench.measure import RunMeasurement
-from hearsay.cli.bench.period import misses_checkpoints, period_of
+from hearsay.bench.cases import WARMUP_ROUNDS, Options
+from hearsay.bench.custom_file import file_request
+from hearsay.bench.latency import _projected
+from hearsay.bench.measure import RunMeasurement
+from hearsay.bench.period import misses_checkpoints, period_of
 from protocol.experiment.files.toml_file import load
 from tests.support.bench_records import experiment_with, make_measurement, make_record, make_started
 from tests.support.builders import make_report, make_stages

@@ -9,11 +9,11 @@ import pytest
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.log.events import Finished
-from hearsay.cli.bench.cases import Options, order
-from hearsay.cli.bench.custom_file import file_request
-from hearsay.cli.bench.measure import RunMeasurement, _require_all_rounds, _Stop, measure_script
-from hearsay.cli.bench.probe import Probe
-from hearsay.cli.bench.record import read
+from hearsay.bench.cases import Options, order
+from hearsay.bench.custom_file import file_request
+from hearsay.bench.measure import RunMeasurement, _require_all_rounds, _Stop, measure_script
+from hearsay.bench.probe import Probe
+from hearsay.bench.record import read
 from protocol.errors import BadInput, RunError
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.files.toml_text import TomlText
@@ -121,7 +121,7 @@ def test_stopped_script_has_time_to_save(tmp_path, monkeypatch):
     monkeypatch.setattr("coordinator.launch.scripts.script_processes.END_WALL_S", 0.0)
     monkeypatch.setattr("coordinator.launch.scripts.script_processes.TERMINATE_WALL_S", 0.0)
     measured = RunMeasurement(make_measurement(0), 10, 40)  # the rounds of the fake script take no time
-    monkeypatch.setattr("hearsay.cli.bench.measure._read", lambda *_: measured)
+    monkeypatch.setattr("hearsay.bench.measure._read", lambda *_: measured)
     saves = '"$0" "$1" 99999; sleep 0.5; echo measured > model; touch "$2/model-$HEARSAY_DEVICE"'
     (tmp_path / "project").mkdir()
     (tmp_path / "project/model").write_text("trained")

@@ -11,12 +11,12 @@ from coordinator.launch.resources.footprint import COORDINATOR_BYTES, STANDALONE
 from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.resources.placement import need_of
 from coordinator.launch.resources.programs import Answer
-from hearsay.cli.doctor import capacity, clusters, containers, software
-from hearsay.cli.doctor.command import diagnosis_tables
-from hearsay.cli.doctor.doctor import diagnose, examine, experiment_of
-from hearsay.cli.doctor.facts import Docker, Facts, Folder, Machine, Package, Software
-from hearsay.cli.doctor.finding import size
-from hearsay.cli.doctor.launchers import ON_THIS_MACHINE
+from hearsay.cli.doctor import diagnosis_tables
+from hearsay.doctor import capacity, clusters, containers, software
+from hearsay.doctor.doctor import diagnose, examine, experiment_of
+from hearsay.doctor.facts import Docker, Facts, Folder, Machine, Package, Software
+from hearsay.doctor.finding import size
+from hearsay.doctor.launchers import ON_THIS_MACHINE
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
@@ -532,7 +532,7 @@ def test_exit_code(small, monkeypatch, capsys, options):
     for machine, code in ((MACHINE, 0), (replace(MACHINE, loopback=False), 1)):
         survey = SURVEY.model_copy(update={"num_samples": (80,) * 4})
         facts = Facts(machine, SOFTWARE, FOLDER, survey=survey)
-        monkeypatch.setattr("hearsay.cli.doctor.doctor.probe", lambda *_, facts=facts: facts)
+        monkeypatch.setattr("hearsay.doctor.doctor.probe", lambda *_, facts=facts: facts)
         with pytest.raises(SystemExit) as end:
             app(["doctor", str(small), *options])
         assert (end.value.code or 0) == code

@@ -10,7 +10,7 @@ import pytest
 from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.resources.programs import Answer
 from hearsay.cli.app import app
-from hearsay.cli.doctor import doctor, gpu_runs
+from hearsay.doctor import doctor, gpu_runs
 from protocol.errors import EXIT_BAD_INPUT, RunError
 from tests.support.rendering import SURVEY
 

@@ -13,9 +13,9 @@ import pytest
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources.gpus import query_gpus
 from coordinator.launch.resources.programs import Answer, Command, Commands
-from hearsay.cli.doctor import capacity
-from hearsay.cli.doctor.facts import Docker
-from hearsay.cli.doctor.probe import (
+from hearsay.doctor import capacity
+from hearsay.doctor.facts import Docker
+from hearsay.doctor.probe import (
     COMPOSE_PORT,
     probe,
     probe_folder,
@@ -25,7 +25,7 @@ from hearsay.cli.doctor.probe import (
     read_docker,
     read_survey,
 )
-from hearsay.cli.doctor.trial import run_trial
+from hearsay.doctor.trial import run_trial
 from protocol.errors import BadInput, Interrupted
 from protocol.experiment.experiment import Experiment
 from protocol.host import cgroup
@@ -122,7 +122,7 @@ HOST = {
 
 
 def test_machine_limits_of_host_or_cgroup(tree, monkeypatch):
-    monkeypatch.setattr("hearsay.cli.doctor.probe.available_memory_bytes", lambda: 4 * MIB)
+    monkeypatch.setattr("hearsay.doctor.probe.available_memory_bytes", lambda: 4 * MIB)
     here = float(len(os.sched_getaffinity(0)))
     host = probe_machine(tree(HOST))
     assert (host.memory_bytes, host.memory_by) == (4 * MIB, "the machine")

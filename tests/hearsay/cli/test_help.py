@@ -8,8 +8,8 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from hearsay.cli.app import app
-from hearsay.cli.docs.search import search
-from hearsay.cli.docs.settings import explain_settings
+from hearsay.manual.search import search
+from hearsay.manual.settings import explain_settings
 from protocol.experiment.files.descriptions import description, summary
 from protocol.experiment.files.fields import all_fields
 from protocol.experiment.files.suggestions import PRESETS

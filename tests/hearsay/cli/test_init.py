@@ -9,8 +9,8 @@ import pandas as pd
 import pytest
 from sklearn.datasets import load_wine
 
-from hearsay.cli.init.comments import commented
-from hearsay.cli.init.examples import SCRIPTS, STUDIES, examples
+from hearsay.scaffold.comments import commented
+from hearsay.scaffold.examples import SCRIPTS, STUDIES, examples
 from node.commands.describe import describe
 from node.workloads.encoders.advice import advise
 from protocol.experiment.base.site_files import of_device
@@ -167,8 +167,8 @@ def test_small_table_of_amounts(shell, tmp_path):
 
 
 def test_each_site_gets_a_device(tmp_path, monkeypatch):
-    monkeypatch.setattr("hearsay.cli.init.table.describe", describe)  # without a process
-    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
+    monkeypatch.setattr("hearsay.scaffold.table.describe", describe)  # without a process
+    monkeypatch.setattr("hearsay.scaffold.encoder.advise", advise)
     for site in range(5):
         load_wine(as_frame=True).frame[site::5].to_csv(tmp_path / f"site-{site}.csv", index=False)
     assert init(tmp_path, "--data", tmp_path / "site-{device}.csv", "--label", "target").exit_code == 0
@@ -178,8 +178,8 @@ def test_each_site_gets_a_device(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("setting", ["method=fedavg", "radio.kind=analog", "radio.symmetric=false"])
 def test_settings_that_rule_out_two_bits(setting, tmp_path, monkeypatch):
-    monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
-    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
+    monkeypatch.setattr("hearsay.scaffold.table.describe", describe)
+    monkeypatch.setattr("hearsay.scaffold.encoder.advise", advise)
     load_wine(as_frame=True).frame.to_csv(tmp_path / "wine.csv", index=False)
     assert (
         init(tmp_path, "--data", tmp_path / "wine.csv", "--label", "target", "--set", setting).exit_code == 0
@@ -190,8 +190,8 @@ def test_settings_that_rule_out_two_bits(setting, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("options", [(), ("--set", "task.kind=classification")])
 def test_whole_measurements_are_a_regression(options, tmp_path, monkeypatch):
-    monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
-    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
+    monkeypatch.setattr("hearsay.scaffold.table.describe", describe)
+    monkeypatch.setattr("hearsay.scaffold.encoder.advise", advise)
     pd.DataFrame({"wind": np.arange(400) % 7, "dust": 30 + np.arange(400) % 25}).to_csv(tmp_path / "air.csv")
     done = init(tmp_path, "--data", tmp_path / "air.csv", "--label", "dust", *options)
     assert "labels look like measurements" in done.output

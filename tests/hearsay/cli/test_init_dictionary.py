@@ -27,8 +27,8 @@ def folder(tmp_path, monkeypatch):
 
     monkeypatch.setattr("coordinator.launch.describe.describe", afresh(describe.describe))
     monkeypatch.setattr("coordinator.launch.describe.describe_present", afresh(describe.describe_present))
-    monkeypatch.setattr("hearsay.cli.init.dictionary.draft_dictionary", describe.draft_dictionary)
-    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
+    monkeypatch.setattr("hearsay.scaffold.dictionary.draft_dictionary", describe.draft_dictionary)
+    monkeypatch.setattr("hearsay.scaffold.encoder.advise", advise)
     monkeypatch.chdir(tmp_path)
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from hearsay.cli.init import leaf, table
+from hearsay.scaffold import leaf, table
 from node.commands.describe import describe
 from node.workloads.data.datasets import open_all
 from protocol.errors import BadInput

@@ -2,9 +2,9 @@
 
 import pytest
 
-from hearsay.cli.init import table
-from hearsay.cli.init.comments import commented
-from hearsay.cli.init.private import _gradient_noise
+from hearsay.scaffold import table
+from hearsay.scaffold.comments import commented
+from hearsay.scaffold.private import _gradient_noise
 from node.commands.describe import describe
 from node.learning.privacy.accountant import with_noise
 from protocol.errors import BadInput

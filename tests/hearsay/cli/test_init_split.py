@@ -25,8 +25,8 @@ def init(tmp_path, monkeypatch):
         forget_data()
         return describe(experiment)
 
-    monkeypatch.setattr("hearsay.cli.init.table.describe", describe_here)
-    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
+    monkeypatch.setattr("hearsay.scaffold.table.describe", describe_here)
+    monkeypatch.setattr("hearsay.scaffold.encoder.advise", advise)
     monkeypatch.chdir(tmp_path)
 
     def run(*files, settings=()):

@@ -18,16 +18,16 @@ from rich.console import Console
 from scipy.special import j0, ndtr
 from scipy.stats import binom, binomtest, chi2, norm
 
-import hearsay.cli.link.sweep
+import hearsay.link_curves.sweep
 import hearsay.terminal.delayed_progress
 from hearsay.cli.app import app
-from hearsay.cli.link.bench import batches, measure
-from hearsay.cli.link.options import SETTINGS, LinkOptions, set_up
-from hearsay.cli.link.point import LinkPoint, measure_point
-from hearsay.cli.link.sweep import measure_sweep
-from hearsay.cli.link.table import link_table, sweep_table
-from hearsay.cli.link.theory import expect, interval
-from hearsay.cli.link.waterfall import draw, draw_ber, draw_energy, draw_packet_loss
+from hearsay.link_curves.bench import batches, measure
+from hearsay.link_curves.options import SETTINGS, LinkOptions, set_up
+from hearsay.link_curves.point import LinkPoint, measure_point
+from hearsay.link_curves.sweep import measure_sweep
+from hearsay.link_curves.table import link_table, sweep_table
+from hearsay.link_curves.theory import expect, interval
+from hearsay.link_curves.waterfall import draw, draw_ber, draw_energy, draw_packet_loss
 from hearsay.terminal.delayed_progress import DelayedProgress
 from protocol.errors import BadInput, RunError
 from protocol.experiment.sections.radio import Radio
@@ -673,7 +673,7 @@ def test_energy_panel_of_dead_links():
 def test_interrupt_keeps_the_old_plot(tmp_path, monkeypatch):
     picture = tmp_path / "waterfall.png"
     picture.write_bytes(b"precious")
-    measure, calls = hearsay.cli.link.sweep.measure_point, []
+    measure, calls = hearsay.link_curves.sweep.measure_point, []
 
     def interrupted(*arguments, **options):
         calls.append(arguments)
@@ -681,7 +681,7 @@ def test_interrupt_keeps_the_old_plot(tmp_path, monkeypatch):
             os.kill(os.getpid(), signal.SIGINT)
         return measure(*arguments, **options)
 
-    monkeypatch.setattr(hearsay.cli.link.sweep, "measure_point", interrupted)
+    monkeypatch.setattr(hearsay.link_curves.sweep, "measure_point", interrupted)
     done = link("--sweep", "snr-db=0:20:1", "--packets", "50", "--plot", picture, "--json")
     assert done.exit_code == 128 + signal.SIGINT
     assert done.stdout == ""
@@ -796,7 +796,7 @@ def test_bad_input(fault, tmp_path, monkeypatch):
     arguments, what = BAD[fault]
     monkeypatch.chdir(tmp_path)
     (tmp_path / "folder.png").mkdir()
-    monkeypatch.setattr(hearsay.cli.link.sweep, "measure_sweep", lambda *_, **__: pytest.fail("measured"))
+    monkeypatch.setattr(hearsay.link_curves.sweep, "measure_sweep", lambda *_, **__: pytest.fail("measured"))
     done = link(*arguments)
     assert done.exit_code == 2, done.output
     assert done.stdout == ""

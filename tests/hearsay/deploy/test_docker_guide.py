@@ -93,7 +93,7 @@ def test_cluster_of_a_checkout(user):
     assert socket.AF_INET not in {address.family for address in psutil.net_if_addrs()[f"br-{network[:12]}"]}
 
     before, _ = layers("hearsay-node")
-    for name in ("README.md", "node/agent.py"):
+    for name in ("README.md", "node/builtin/agent.py"):
         with (user.folder / name).open("a") as file:
             file.write("# edited\n")
     user.type("docker compose build")

@@ -3,10 +3,10 @@
 import pytest
 import yaml
 
-from hearsay.cli.fleet.issuing import update_invitations
 from hearsay.deploy.compose import render_compose
 from hearsay.deploy.compose_input import ComposeInput
 from hearsay.deploy.kubernetes import Cluster, render_kubernetes
+from hearsay.fleet.issuing import update_invitations
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load, with_parts_in
 from tests.support.rendering import SURVEY

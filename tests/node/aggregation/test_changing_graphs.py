@@ -12,7 +12,7 @@ from coordinator.results.history.energy_totals import joules_of
 from coordinator.schedule.epochs import plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from hearsay.planning.work import plan_work
-from node import assembly
+from node.builtin import assembly
 from protocol.experiment.files.toml_file import load
 from protocol.link.channel import frame_layout
 from protocol.topology.topology import Topology

@@ -194,7 +194,7 @@ def test_a_server_s_policy_chooses_the_clients():
 
 @long
 def test_gradient_tracking_in_a_script(monkeypatch):
-    monkeypatch.setattr("node.life_cycle.with_custom_components_from_disk", lambda welcome, _: welcome)
+    monkeypatch.setattr("node.lifecycle.stages.with_custom_components_from_disk", lambda welcome, _: welcome)
 
     def script(device):
         model = torch.nn.Linear(3, 2, bias=False)

@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from coordinator.network.network import lay_out
-from node import assembly
+from node.builtin import assembly
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from protocol.topology.topology import Topology

@@ -70,7 +70,7 @@ def test_a_small_model_crosses_a_tree_in_one_frame():
 
 def on_hosts(monkeypatch, hosts):
     """Put the devices on these hosts, in the order in which they get ready."""
-    monkeypatch.setattr("node.connecting.network_namespace", iter(hosts).__next__)
+    monkeypatch.setattr("node.lifecycle.connecting.network_namespace", iter(hosts).__next__)
 
 
 def chunks_sent(run):

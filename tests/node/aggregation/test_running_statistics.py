@@ -11,12 +11,12 @@ from torch import nn
 from coordinator.network.network import lay_out
 from coordinator.schedule.epochs import plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from node import assembly
 from node.aggregation.exchanged_part import exchanged_part
 from node.aggregation.heard import NeighbourMessages
 from node.aggregation.methods.method import Answers, GossipStep, MethodInputs
 from node.aggregation.methods.push_sum import PushSum
 from node.aggregation.mixing_rule import create_rule
+from node.builtin import assembly
 from node.learning.model.flat_model import flatten
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation, Codec
@@ -73,7 +73,7 @@ def run(monkeypatch, scales=SCALES, *, prepare=lambda module, device: None, **se
     monkeypatch.setattr(assembly, "build_model", build)
     monkeypatch.setattr(assembly, "try_step", lambda *_, **__: 0.0)
     monkeypatch.setattr(assembly, "prepare_custom_components", lambda _: None)
-    monkeypatch.setattr("node.life_cycle.code_hash", lambda _: "")
+    monkeypatch.setattr("node.lifecycle.stages.code_hash", lambda _: "")
     monkeypatch.setattr("protocol.wire.codecs.codec.custom_format", lambda *_: Sixteenths())
     rehearsal = rehearse(three_devices(**sections))
     x = torch.stack([models[device].x for device in range(3)])

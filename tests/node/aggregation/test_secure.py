@@ -11,13 +11,13 @@ import torch
 
 from hearsay import join
 from hearsay.callbacks.base import BaseCallback
-from hearsay.cli.init.table import table_experiment
 from hearsay.planning.plan import make_plan
+from hearsay.scaffold.table import table_experiment
 from node.aggregation.secure.ledger import SumLedger, digest_of
 from node.aggregation.secure.masks import NO_SHARE, Masks, add_shares, largest_value, mean_of
-from node.averager import Averager
 from node.commands.describe import describe
 from node.peers.neighbours import NOTHING, Stamp
+from node.rounds.averager import Averager
 from protocol.errors import BadInput, PolicyRefusal, RunError
 from protocol.experiment.files.resolve import parse
 from protocol.experiment.site_policy.checks import check_settings
@@ -324,7 +324,7 @@ def test_a_policy_can_require_secure_sums(rules):
 
 @pytest.mark.parametrize("name", ["site-{device}.csv", "site-0.csv"])
 def test_init_writes_a_secure_experiment(tmp_path, monkeypatch, name):
-    monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
+    monkeypatch.setattr("hearsay.scaffold.table.describe", describe)
     for site in range(3):
         rows = "".join(f"{(7 * row + site) % 50},{'ab'[row % 2]}\n" for row in range(200))
         (tmp_path / f"site-{site}.csv").write_text(f"age,outcome\n{rows}")

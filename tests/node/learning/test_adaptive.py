@@ -9,7 +9,7 @@ from torch import nn
 
 from node.learning.model.flat_model import FlatModel
 from node.learning.training import Trainer
-from node.planner import Planner
+from node.rounds.planner import Planner
 from protocol.experiment.sections.learning import Training
 from protocol.wire.frame import FLAG_LEAVES, Kind
 from tests.support.data import share_of
@@ -166,7 +166,7 @@ def test_mean_local_steps_is_harmonic(monkeypatch):
     The graph is the path 1 - 0 - 2 with Metropolis weights of 1/3; device 2 ends with too little energy to
     train.
     """
-    monkeypatch.setattr("node.create.Planner", RecordingPlanner)
+    monkeypatch.setattr("node.rounds.create.Planner", RecordingPlanner)
     RecordingPlanner.recorded.clear()
     experiment = experiment_of(
         devices=3,

@@ -12,7 +12,7 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.slowdown import SlowdownMeter
 from node.learning.task import Task
 from node.learning.training import Trainer
-from node.planner import Planner
+from node.rounds.planner import Planner
 from protocol.experiment.sections.learning import Training
 from protocol.radio.hardware import fleet
 from protocol.theory.fitted import FITTED_ROUNDS

@@ -5,7 +5,7 @@ import pytest
 import torch
 
 from hearsay import testing
-from node.custom_components import try_averaging_parts
+from node.lifecycle.custom_components import try_averaging_parts
 from node.radio.superposition import TensorSum
 from node.radio.transceivers import _Custom
 from protocol.components.loader import load

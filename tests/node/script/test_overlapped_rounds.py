@@ -10,7 +10,7 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 from hearsay import join
-from node.averager import Averager
+from node.rounds.averager import Averager
 from tests.node.test_overlap import DILOCO, IDEAL, METHODS, assert_same_bits, overlapped
 from tests.support.ether import PATIENCE_S
 from tests.support.rehearsal import rehearse, scripted

@@ -9,7 +9,7 @@ import torch
 from PIL import Image
 
 import hearsay
-from hearsay.cli.init.table import table_experiment
+from hearsay.scaffold.table import table_experiment
 from node.commands.describe import describe
 from node.learning.model.model_file import save_model
 from node.workloads.encoders.advice import advise
@@ -25,8 +25,8 @@ X = np.random.default_rng(0).normal(size=600)
 
 @pytest.fixture
 def init(tmp_path, monkeypatch):
-    monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
-    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
+    monkeypatch.setattr("hearsay.scaffold.table.describe", describe)
+    monkeypatch.setattr("hearsay.scaffold.encoder.advise", advise)
     monkeypatch.chdir(tmp_path)
 
     def init(labels, *overrides, name="0.csv"):

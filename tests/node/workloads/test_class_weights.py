@@ -9,7 +9,7 @@ import torch
 from sklearn.utils.class_weight import compute_class_weight
 from torch.nn.functional import cross_entropy
 
-from hearsay.cli.init.table import table_experiment
+from hearsay.scaffold.table import table_experiment
 from node.commands.describe import describe, schema_of_sites
 from node.learning.global_state.seeded import seeded
 from node.learning.privacy.sample_gradients import SampleGradients
@@ -110,8 +110,8 @@ def test_private_steps_weight_the_clipped_gradients(clip_norm, factor):
     ],
 )
 def test_choice_of_init(tmp_path, monkeypatch, sizes, overrides, chosen):
-    monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
-    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
+    monkeypatch.setattr("hearsay.scaffold.table.describe", describe)
+    monkeypatch.setattr("hearsay.scaffold.encoder.advise", advise)
     text, said = table_experiment(
         write_table(tmp_path / "t.csv", usual=100, **sizes), "", overrides, tmp_path
     )

@@ -12,7 +12,7 @@ import torch
 from PIL import Image
 
 import hearsay
-from hearsay.cli.init.table import table_experiment
+from hearsay.scaffold.table import table_experiment
 from node.commands.describe import describe
 from node.learning.model.model_file import save_model
 from node.site.admission import cautions
@@ -87,8 +87,8 @@ def folder(tmp_path, monkeypatch):
         forget_data()
         return describe(experiment)
 
-    monkeypatch.setattr("hearsay.cli.init.table.describe", describe_here)
-    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
+    monkeypatch.setattr("hearsay.scaffold.table.describe", describe_here)
+    monkeypatch.setattr("hearsay.scaffold.encoder.advise", advise)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "own.py").write_text(FUNCTIONS)
     (tmp_path / "factor.txt").write_text("1")

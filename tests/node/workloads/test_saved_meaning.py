@@ -8,7 +8,7 @@ import pytest
 import torch
 from PIL import Image
 
-from node.agreed_data import agree_on_data
+from node.builtin.agreed_data import agree_on_data
 from node.workloads.data.datasets import open_all
 from node.workloads.prediction import predict
 from node.workloads.pretrained.build import build_pretrained

@@ -9,7 +9,7 @@ from torch.nn.utils import parameters_to_vector
 
 from coordinator.control.roster import Roster
 from coordinator.network.network import lay_out
-from node.agreed_data import agree_on_data
+from node.builtin.agreed_data import agree_on_data
 from node.learning.global_state.seeded import seeded
 from node.learning.privacy.steps import private_steps
 from node.learning.supervised import Classification

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 from pydantic import ValidationError
 
-from hearsay.cli.link.options import LinkOptions, set_up
+from hearsay.link_curves.options import LinkOptions, set_up
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from protocol.errors import BadInput

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from hearsay.cli.link.options import LinkOptions, set_up
-from hearsay.cli.link.point import measure_point
+from hearsay.link_curves.options import LinkOptions, set_up
+from hearsay.link_curves.point import measure_point
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from protocol.errors import BadInput

@@ -13,8 +13,8 @@ from PIL import Image
 import hearsay
 from coordinator.results.summary.differences import find_differences
 from coordinator.run import variant
-from hearsay.cli.init.examples import read_example
-from hearsay.cli.init.table import table_experiment
+from hearsay.scaffold.examples import read_example
+from hearsay.scaffold.table import table_experiment
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from node.commands.describe import describe
@@ -57,8 +57,8 @@ def written(tmp_path_factory):
         Image.new("L", (8, 8), 5 * k).save(folder / "images" / "ab"[k % 2] / f"{k}.png")
     names = ("0.csv", "numbers.csv", "{device}.csv", "many-{device}.csv", "images")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("hearsay.cli.init.table.describe", describe)
-        patch.setattr("hearsay.cli.init.encoder.advise", advise)
+        patch.setattr("hearsay.scaffold.table.describe", describe)
+        patch.setattr("hearsay.scaffold.encoder.advise", advise)
         texts = [read_example("")[0], *(table_experiment(folder / name, "", [], folder)[0] for name in names)]
     return dict(zip(KINDS, map(tomllib.loads, texts), strict=True))
 

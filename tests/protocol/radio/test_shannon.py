@@ -7,8 +7,8 @@ import pytest
 from scipy import integrate, special, stats
 
 from coordinator.network.network import lay_out
-from hearsay.cli.link.options import LinkOptions, set_up
-from hearsay.cli.link.point import measure_point
+from hearsay.link_curves.options import LinkOptions, set_up
+from hearsay.link_curves.point import measure_point
 from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
 from protocol.errors import BadInput

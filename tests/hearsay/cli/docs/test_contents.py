@@ -2,7 +2,7 @@
 
 import re
 
-from hearsay.cli.docs.contents import FOR_DEVELOPERS, PARTS, REFERENCE
+from hearsay.manual.contents import FOR_DEVELOPERS, PARTS, REFERENCE
 from protocol.host.bundled import DOCS
 from tests.support.cli import invoke
 

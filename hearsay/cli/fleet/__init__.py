@@ -1,1 +1,0 @@
-"""The commands of a run across sites: `hearsay invite`, `join` and `relay`."""

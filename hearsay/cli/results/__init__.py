@@ -1,1 +1,0 @@
-"""Commands that read a run folder: tables, figures, pages, and uses of the trained model."""
