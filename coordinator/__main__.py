@@ -3,7 +3,7 @@
 It lies in this package because installed scripts and rendered systemd units name it.
 Heavy imports stay inside the functions, since Python may restart first.
 """
-# See docs/decisions/0031-one-environment-for-every-python.md
+# See docs/decisions/project.md#the-environment-of-python-processes
 
 import gc
 import os

@@ -4,7 +4,7 @@ Python writes the number of each signal that has a handler to a wakeup descripto
 Reading it also finds signals for handlers that are installed later, and works while the main thread is
 blocked in a library.
 """
-# See docs/decisions/0230-a-preempted-script-leaves-and-saves.md
+# See docs/decisions/scripts.md#preemption
 
 import os
 import select

@@ -3,7 +3,7 @@
 Where usable draws are rare, the settings are at fault, and the draw is not repeated. That is judged on fixed
 seeds, so the answer is the same for every seed of a study.
 """
-# See docs/decisions/0350-unlucky-draws-are-repaired.md
+# See docs/decisions/studies.md#unlucky-seeds
 
 from collections.abc import Callable
 from itertools import islice

@@ -1,5 +1,5 @@
 """Admission by invitation: binds each control message to the device whose key its connection has proven."""
-# See docs/decisions/0078-one-key-for-each-site.md
+# See docs/decisions/sites.md#invitations
 
 import socket
 from contextlib import suppress

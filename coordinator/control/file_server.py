@@ -2,7 +2,7 @@
 
 import json
 
-# See docs/decisions/0046-the-coordinator-writes-files-of-remote-devices.md
+# See docs/decisions/sites.md#files-of-remote-devices
 import os
 import re
 from collections.abc import Generator, Sequence

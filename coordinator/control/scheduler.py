@@ -1,5 +1,5 @@
 """Gives all devices of a tree or a ring the schedule of the next epoch, once all wait for it."""
-# See docs/decisions/0022-a-schedule-is-for-an-epoch.md
+# See docs/decisions/aggregation.md#schedules-of-trees-and-rings
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,5 +1,5 @@
 """Devices that are replicas behind one host name: counts them, and notices if they die before the start."""
-# See docs/decisions/0026-as-many-as-the-name-has-addresses.md
+# See docs/decisions/processes.md#containers
 
 import socket
 from contextlib import suppress

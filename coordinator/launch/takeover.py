@@ -2,7 +2,7 @@
 
 Devices connect again by themselves if a coordinator has the same address and the same keys.
 """
-# See docs/decisions/0045-the-coordinator-is-expendable.md
+# See docs/decisions/failures.md#coordinator-failover
 
 import sys
 from collections.abc import Callable, Iterator

@@ -1,5 +1,5 @@
 """Assigns slots by colouring the graph: devices of one colour neither collide nor interfere too much."""
-# See docs/decisions/0034-slots-are-shared-only-at-a-distance.md
+# See docs/decisions/radio.md#reuse-of-slots
 
 from itertools import count
 

@@ -1,5 +1,5 @@
 """The warning that asynchronous gossip waits as long as synchronous gossip would."""
-# See docs/decisions/0024-the-newest-frame-counts-until-it-is-too-old.md
+# See docs/decisions/aggregation.md#asynchronous-gossip
 
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.rhythm import training_s

@@ -1,5 +1,5 @@
 """`hearsay docs`: prints a page of the manual, explains a setting, or searches the manual."""
-# See docs/decisions/0150-the-manual-is-readable-offline.md
+# See docs/decisions/project.md#the-offline-manual
 
 import re
 import shutil

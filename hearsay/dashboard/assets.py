@@ -1,5 +1,5 @@
 """The files of the page: our own, and the chart library."""
-# See docs/decisions/0072-charts-by-plotly.md
+# See docs/decisions/results.md#charts
 
 from importlib.util import find_spec
 from pathlib import Path

@@ -1,5 +1,5 @@
 """Keeps the record of one run up to date with its folder, in steps that take a given time at most."""
-# See docs/decisions/0071-the-page-follows-the-log.md
+# See docs/decisions/results.md#the-server-of-the-dashboard
 
 from collections.abc import Generator
 from itertools import count

@@ -3,7 +3,7 @@
 The keys of the run derive from a token that Kubernetes makes. So the rendered text has no secret, and the
 pods need no rights.
 """
-# See docs/decisions/0048-kubernetes-makes-the-secret.md
+# See docs/decisions/processes.md#the-secret-under-kubernetes
 
 import re
 from base64 import b64encode

@@ -1,5 +1,5 @@
 """cloudpickle, adapted to objects that must outlive their process and stay as they are in it."""
-# See docs/decisions/0079-objects-become-object-files.md
+# See docs/decisions/studies.md#python-objects
 
 import copyreg
 import linecache

@@ -1,5 +1,5 @@
 """The encoder that `hearsay init --data` chooses, keeps from an earlier run, or recommends."""
-# See docs/decisions/0260-one-fixed-encoder.md
+# See docs/decisions/data.md#encoders
 
 from collections.abc import Sequence
 from contextlib import suppress

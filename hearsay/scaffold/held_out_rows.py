@@ -1,5 +1,5 @@
 """Chooses test and validation rows that stand for future ones: whole groups, or the latest rows of a log."""
-# See docs/decisions/0250-test-rows-stand-for-future-rows.md
+# See docs/decisions/data.md#test-rows
 
 import shlex
 from collections import Counter

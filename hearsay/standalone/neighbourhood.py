@@ -17,7 +17,7 @@ Invariants (docs/developers/architecture.md has the states):
 - After `advance`, the donor is a running neighbour whose link works in both directions, or None.
 - A presence is the whole state of its sender, so the next one makes up for one that was lost.
 """
-# See docs/decisions/0081-neighbours-take-the-coordinators-decisions.md
+# See docs/decisions/sites.md#runs-without-a-coordinator
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -3,7 +3,7 @@
 So a public key in the store proves nothing by itself. Each record carries an HMAC-SHA256, under a secret
 that all ranks have, of its content and of its name, which includes the attempt, the step and the rank.
 """
-# See docs/decisions/0082-ranks-sign-their-records-and-sites-keep-logs.md
+# See docs/decisions/sites.md#ranks-and-merged-logs
 
 import hmac
 import secrets

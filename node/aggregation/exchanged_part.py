@@ -3,7 +3,7 @@
 All devices choose the same part from the round alone. So frames need no indices, every link changes both ends
 alike, and sums over the air, trees and rings work as with all parameters.
 """
-# See docs/decisions/0042-all-devices-exchange-the-same-parameters.md
+# See docs/decisions/aggregation.md#partial-exchanges
 
 from collections.abc import Callable
 from fnmatch import filter as matching

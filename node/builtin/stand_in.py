@@ -1,5 +1,5 @@
 """Local training with `data.clients`: in each round, a device stands in for another client."""
-# See docs/decisions/0060-the-server-lies-with-device-0.md
+# See docs/decisions/aggregation.md#the-server
 
 from dataclasses import dataclass
 

@@ -1,5 +1,5 @@
 """Slows the restarts of a site that cannot take part in a run; its unit restarts it after a fixed time."""
-# See docs/decisions/0110-a-refused-site-tries-again.md
+# See docs/decisions/sites.md#refused-sites
 
 import os
 import re

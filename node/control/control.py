@@ -5,7 +5,7 @@ coordinator's operating system closes it when the coordinator dies, and answers 
 coordinator lives, even if it is stopped or frozen. If the coordinator's host is gone, keepalives remain
 unanswered. Losing the lifeline never cuts off messages that are in transit on the first connection.
 """
-# See docs/decisions/0008-is-the-coordinator-there.md
+# See docs/decisions/failures.md#the-lifeline
 
 from __future__ import annotations
 

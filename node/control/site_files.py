@@ -5,7 +5,7 @@ checkpoint. It chooses and removes placeholders like checkpoints, and the device
 model has personalised tensors, the coordinator gets the model without them, and as a placeholder only the
 shared parameters, from which other devices can continue.
 """
-# See docs/decisions/0076-a-site-owns-its-files.md
+# See docs/decisions/sites.md#files-of-remote-devices
 
 import shutil
 from collections.abc import Iterable, Iterator

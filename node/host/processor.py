@@ -3,7 +3,7 @@
 This module does not touch CUDA before the device has been assigned a GPU, or may choose one. By then its
 process has been forked.
 """
-# See docs/decisions/0200-gpu-tests-run-on-host-cuda.md
+# See docs/decisions/processes.md#tests-without-a-gpu
 
 import os
 from collections.abc import Iterable

@@ -4,7 +4,7 @@ Each device is a greenlet of the main thread. So all devices use the same thread
 one OpenMP team, one cuBLAS workspace, one cache of oneDNN kernels. In a process with a single device, the
 functions of this module block as usual.
 """
-# See docs/decisions/0004-devices-take-turns.md
+# See docs/decisions/processes.md#workers
 
 import selectors
 from collections import deque

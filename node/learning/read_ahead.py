@@ -2,7 +2,7 @@
 
 Threads would not do, since transforms draw from the global generators.
 """
-# See docs/decisions/0053-batches-come-from-a-source.md
+# See docs/decisions/data.md#batches
 
 import gc
 import pickle

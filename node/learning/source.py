@@ -1,5 +1,5 @@
 """Sources, from which a trainer draws batches: tensors in memory, or samples that are read on demand."""
-# See docs/decisions/0053-batches-come-from-a-source.md
+# See docs/decisions/data.md#batches
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -1,5 +1,5 @@
 """Tells a device when the local steps of a round are about to use up `training.local_wall_s`."""
-# See docs/decisions/0220-rounds-can-end-by-time.md
+# See docs/decisions/aggregation.md#timed-rounds
 
 from collections import deque
 from collections.abc import Iterable

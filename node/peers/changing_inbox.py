@@ -7,7 +7,7 @@ its frames of at most two rounds: of this one, and of their next common one.
 A neighbour's next frame may be many rounds away, so it does not show in time that the neighbour has stopped
 waiting or has returned. A notice says so instead; without faults there is none.
 """
-# See docs/decisions/0074-only-links-in-use-wait.md
+# See docs/decisions/aggregation.md#changing-graphs
 
 from collections.abc import Iterable
 

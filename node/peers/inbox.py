@@ -10,7 +10,7 @@ holds:
 - It has moved on to a later part or round. Its frames arrive in order, so the missing ones were lost.
 - It was silent until a deadline once, and has neither caught up since nor begun to.
 """
-# See docs/decisions/0049-the-device-that-is-ahead-waits.md
+# See docs/decisions/failures.md#resynchronisation
 
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping

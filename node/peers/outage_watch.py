@@ -1,5 +1,5 @@
 """Lets a site that has lost all neighbours wait for them."""
-# See docs/decisions/0083-a-site-waits-for-lost-neighbours.md
+# See docs/decisions/sites.md#outages
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -6,7 +6,7 @@ noise, and answers each sender with the share of power that each block was given
 
 Running statistics are no amplitudes: they follow the energies as side information, and arrive exactly.
 """
-# See docs/decisions/0018-analog-receivers-answer.md
+# See docs/decisions/radio.md#analog-power-control
 
 from collections.abc import Iterable, Mapping
 from functools import cache, partial

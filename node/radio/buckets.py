@@ -2,7 +2,7 @@
 
 A frame carries one vector. Links cut the frames of a large model into buckets; any other frame is one bucket.
 """
-# See docs/decisions/0140-large-models-pass-in-buckets.md
+# See docs/decisions/transport.md#buckets
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

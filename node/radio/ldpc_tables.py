@@ -6,7 +6,7 @@ and decoded by belief propagation. A packet is lost if any bit of any of its blo
 
 Sionna comes with the optional extra `phy`, and is imported only where a table is needed.
 """
-# See docs/decisions/0013-packet-errors-from-sionna.md
+# See docs/decisions/radio.md#tables-of-channel-codes
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -4,7 +4,7 @@ On the host this is the codec of `protocol`. On a GPU, torch does the same work 
 between GPU and host once, encoded. Random numbers always come from the host. So both write the same bytes and
 read the same values.
 """
-# See docs/decisions/0028-numbers-on-the-gpu-bytes-on-the-host.md
+# See docs/decisions/processes.md#work-on-the-gpu-and-on-the-host
 
 from math import isfinite
 

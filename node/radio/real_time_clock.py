@@ -1,5 +1,5 @@
 """The paced clock: simulated time passes on the host's clock, scaled by `runtime.time_scale`."""
-# See docs/decisions/0330-computing-can-follow-the-wall-clock.md
+# See docs/decisions/radio.md#the-paced-clock
 
 from time import monotonic
 

@@ -1,6 +1,6 @@
 """The quality of a device's links after the decisions of a round: by interference, or a custom channel."""
 
-# See docs/decisions/0320-a-link-follows-its-sender.md
+# See docs/decisions/radio.md#decisions-that-change-the-channel
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial

@@ -1,5 +1,5 @@
 """The final scores of a model that all clients have in common, on test rows that have owners."""
-# See docs/decisions/0470-who-scores-which-test-rows.md
+# See docs/decisions/results.md#test-scores
 
 from collections.abc import Iterator, Mapping, Sequence
 

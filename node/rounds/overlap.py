@@ -8,7 +8,7 @@
 So every method still sees its own start z plus one round of local steps. The result is applied at a fixed
 step, so bits do not depend on timing. Until the thread has ended, it alone uses x and the sockets.
 """
-# See docs/decisions/0240-exchanges-can-overlap-training.md
+# See docs/decisions/aggregation.md#overlap
 
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import copy_context

@@ -1,5 +1,5 @@
 """Keeps a restarted script from training the common model after the loops of its neighbours have ended."""
-# See docs/decisions/0340-scripts-continue-from-the-newest-model.md
+# See docs/decisions/scripts.md#resumed-scripts
 
 from node.rounds.averager import Averager
 from node.script.local_steps import LocalSteps

@@ -1,5 +1,5 @@
 """Keeps the steps of a resting script from changing its optimisers and running statistics."""
-# See docs/decisions/0080-a-script-runs-the-same-round.md
+# See docs/decisions/scripts.md#one-round-for-both-loops
 
 from collections.abc import Sequence
 from typing import Any

@@ -1,5 +1,5 @@
 """The rounds of a device whose local steps are a user's script: `ScriptRounds.step`."""
-# See docs/decisions/0080-a-script-runs-the-same-round.md
+# See docs/decisions/scripts.md#one-round-for-both-loops
 
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -3,7 +3,7 @@
 At the next start, the one with the most rounds becomes the first model of all. With `peer.epochs`, a device
 instead stores its whole state after each epoch, and all continue exactly from the newest common one.
 """
-# See docs/decisions/0340-scripts-continue-from-the-newest-model.md
+# See docs/decisions/scripts.md#resumed-scripts
 
 from contextlib import suppress
 from math import sqrt

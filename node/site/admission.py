@@ -1,6 +1,6 @@
 """Decides whether a site takes part in a run, before any data are read or any code is imported."""
 
-# See docs/decisions/0160-a-site-enforces-its-own-policy.md
+# See docs/decisions/sites.md#site-policies
 from dataclasses import dataclass
 from importlib.metadata import version
 from os.path import realpath

@@ -1,5 +1,5 @@
 """Holds a site to the epsilons of its policy, and tells its owner what a private run will spend."""
-# See docs/decisions/0160-a-site-enforces-its-own-policy.md
+# See docs/decisions/sites.md#site-policies
 
 from dataclasses import dataclass
 from math import fsum, inf

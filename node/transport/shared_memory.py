@@ -15,7 +15,7 @@ instead (shared_folder.py). Frame headers still go over ZeroMQ:
 So a frame refers only to memory that its receiver has already opened: the payload stays readable if the
 sender dies.
 """
-# See docs/decisions/0039-large-payloads-in-shared-memory.md
+# See docs/decisions/transport.md#shared-memory
 
 import errno
 import mmap

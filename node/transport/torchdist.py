@@ -13,7 +13,7 @@ reports at once that a neighbour has gone; nccl does not.
 
 A link ends in order with a last envelope each way. If it closes without one, the run fails.
 """
-# See docs/decisions/0025-ranks-go-in-step.md
+# See docs/decisions/transport.md#gloo-and-nccl
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterator

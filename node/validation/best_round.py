@@ -3,7 +3,7 @@
 Devices add up how their losses differ from those of their best models. Unlike two pooled losses, the two
 sides of that difference cover the same samples when devices are lost or join.
 """
-# See docs/decisions/0180-devices-compare-with-their-best-model.md
+# See docs/decisions/data.md#early-stopping
 
 from math import isfinite, nan
 

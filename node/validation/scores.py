@@ -1,6 +1,6 @@
 """What a verdict reports of the models of a device: their scores, and which of two is clearly better."""
 
-# See docs/decisions/0270-a-verdict-describes-the-model-in-use.md
+# See docs/decisions/data.md#the-verdict
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property

@@ -1,5 +1,5 @@
 """How the columns of a table become features: it follows from counts and sums of each site."""
-# See docs/decisions/0051-tables-are-encoded-from-counts.md
+# See docs/decisions/data.md#tables
 
 import re
 from collections import Counter

@@ -1,5 +1,5 @@
 """A data dictionary: what a consortium has declared about the columns of its tables."""
-# See docs/decisions/0280-a-dictionary-replaces-the-statistics-of-sites.md
+# See docs/decisions/data.md#data-dictionaries
 
 from typing import Annotated, Literal
 

@@ -1,5 +1,5 @@
 """What a run records of its encoder, so that all sites and later runs get the same vectors."""
-# See docs/decisions/0260-one-fixed-encoder.md
+# See docs/decisions/data.md#encoders
 
 from typing import Annotated
 

@@ -20,7 +20,7 @@ def last_checkpoint_round(experiment: Experiment, run_dir: Path) -> int:
     """Return the number of rounds after which the last checkpoint of a run is due.
 
     If only the last round of a sweep's point is unlike that round of a longer run, the checkpoint precedes
-    it. See docs/decisions/0400-a-study-goes-on.md.
+    it. See docs/decisions/studies.md#continued-sweeps.
     """
     may_continue = run_dir.match(f"{POINTS}/*.{PARTIAL}") and experiment.runtime.checkpoint_every != 0
     if may_continue and has_special_last_round(experiment) and not changes_earlier_rounds(experiment):

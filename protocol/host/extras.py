@@ -1,5 +1,5 @@
 """Optional packages: the command that installs an extra, and the error without it."""
-# See docs/decisions/0011-dependencies.md
+# See docs/decisions/project.md#dependencies
 
 import json
 import shlex

@@ -2,7 +2,7 @@
 
 While a process is stopped, frozen or asleep with its host, it cannot tell whether others are silent.
 """
-# See docs/decisions/0032-silence-is-counted-in-running-time.md
+# See docs/decisions/failures.md#suspended-processes
 
 from collections.abc import Callable
 

@@ -1,5 +1,5 @@
 """The status of a site or coordinator, which its process keeps up to date in its folder."""
-# See docs/decisions/0120-status-is-a-file.md
+# See docs/decisions/sites.md#the-status-file
 
 import os
 import threading

@@ -6,7 +6,7 @@ packet has been sent `max_attempts` times. With broadcast the sender waits for t
 receivers. Then it sends the union of the missing packets once, to all receivers that miss some. With unicast
 every receiver has its own retransmissions.
 """
-# See docs/decisions/0015-retransmissions-are-payloads-of-their-own.md
+# See docs/decisions/radio.md#retransmissions
 
 from collections.abc import Iterable
 from dataclasses import dataclass

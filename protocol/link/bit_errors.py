@@ -9,7 +9,7 @@ Whether a packet passes its CRC depends only on the flipped bits, since a CRC is
 
 So no CRC is ever computed over parameters.
 """
-# See docs/decisions/0010-checks-and-erasures.md
+# See docs/decisions/radio.md#bit-errors
 
 import zlib
 from collections.abc import Iterator

@@ -1,5 +1,5 @@
 """Which experiments exchange large models in buckets (`Layout.buckets`), and which need whole frames."""
-# See docs/decisions/0140-large-models-pass-in-buckets.md
+# See docs/decisions/transport.md#buckets
 
 from math import isinf
 

@@ -3,7 +3,7 @@
 All of it is a pure function of seed, round, attempt and pair. So both ends compute the same fades and the
 same bit errors, wherever they run and in whatever order frames arrive.
 """
-# See docs/decisions/0002-air-at-the-receiver.md
+# See docs/decisions/radio.md#the-receiver-simulates-the-channel
 
 from dataclasses import replace
 from math import ceil, dist, isinf, log10

@@ -7,8 +7,7 @@ distributions (Rayleigh, Rician, Nakagami) are in protocol/theory/fading_distrib
 Source: Xiao, Zheng and Beaulieu, "Novel sum-of-sinusoids simulation models for Rayleigh and Rician fading
 channels", IEEE Trans. Wireless Commun. 5(12), 2006.
 """
-# See docs/decisions/0019-one-process-of-scattered-waves.md
-# See docs/decisions/0030-fades-are-a-function-of-time.md
+# See docs/decisions/radio.md#fading
 
 from functools import cached_property
 from math import pi, sqrt

@@ -3,7 +3,7 @@
 Legend: snr instantaneous Es/N0 (energy per symbol over noise density, linear), mean_snr its mean over fading,
 ber bit-error probability.
 """
-# See docs/decisions/0033-no-more-than-the-channel-carries.md
+# See docs/decisions/radio.md#channel-capacity
 
 from dataclasses import dataclass
 from functools import cache

@@ -4,7 +4,7 @@ Legend: snr_db instantaneous Es/N0 (energy per symbol over noise density) in dB.
 (node/radio/ldpc_tables.py), read from a file (coordinator/network/error_table.py), or constant
 (`radio.packet_loss`). Tables are sent as data, so that only one process needs the decoder or the file.
 """
-# See docs/decisions/0210-papers-assumptions-are-settings.md
+# See docs/decisions/radio.md#the-assumptions-of-papers
 
 from functools import lru_cache
 from itertools import pairwise

@@ -2,7 +2,7 @@
 
 Legend: snr instantaneous Es/N0 (energy per symbol over noise density, linear).
 """
-# See docs/decisions/0037-slots-fit-the-rates-of-their-links.md
+# See docs/decisions/radio.md#slots
 
 import numpy as np
 import numpy.typing as npt

@@ -1,5 +1,5 @@
 """The note in a site folder that names the site policy for all its later runs."""
-# See docs/decisions/0160-a-site-enforces-its-own-policy.md
+# See docs/decisions/sites.md#site-policies
 
 import os
 from contextlib import suppress

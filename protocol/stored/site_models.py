@@ -3,7 +3,7 @@
 Each finished model is a numbered snapshot in `finished-models`, itself a site folder. It appears by one
 rename and never changes, so neither a reader nor a kill can combine the files of two runs.
 """
-# See docs/decisions/0076-a-site-owns-its-files.md
+# See docs/decisions/sites.md#files-of-remote-devices
 
 import os
 import shutil

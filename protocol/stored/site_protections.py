@@ -1,6 +1,6 @@
 """The protections that the runs of a site folder have had, and that later runs must therefore have too."""
 
-# See docs/decisions/0160-a-site-enforces-its-own-policy.md
+# See docs/decisions/sites.md#site-policies
 from collections.abc import Callable
 from math import inf
 from pathlib import Path

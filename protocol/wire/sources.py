@@ -1,8 +1,9 @@
 """The sources of a device's model in one round: its own training, and the neighbours whose values it mixed.
 
 The steps of a round are numbered alike on all devices. Values that are mixed in a step can contain all that
-their sender had trained or mixed in earlier steps. See decision 0100.
+their sender had trained or mixed in earlier steps.
 """
+# See docs/decisions/results.md#reach
 
 from typing import TypeAlias
 

@@ -4,12 +4,24 @@ import re
 
 from tests.support import ROOT
 
+DECISIONS = sorted((ROOT / "docs/decisions").glob("*.md"))
+
 
 def test_modules_link_to_all_decisions_and_to_no_missing_one():
     packages = ("protocol", "node", "coordinator", "hearsay")
     source = "".join(file.read_text("utf-8") for name in packages for file in (ROOT / name).rglob("*.py"))
-    linked = set(re.findall(r"docs/decisions/([\w-]+(?:\.md)?)", source))
-    assert linked == {page.name for page in (ROOT / "docs/decisions").glob("0*.md")}
+    sections = {
+        f"{page.name}#{heading.lower().replace(' ', '-')}"
+        for page in DECISIONS
+        for heading in re.findall(r"(?m)^## (.+)$", page.read_text("utf-8"))
+    }
+    assert sections
+    assert set(re.findall(r"docs/decisions/([\w.#-]*\w)", source)) == sections
+
+
+def test_the_architecture_page_links_to_each_page_of_decisions():
+    text = (ROOT / "docs/developers/architecture.md").read_text("utf-8")
+    assert [page.name for page in DECISIONS if f"](../decisions/{page.name})" not in text] == []
 
 
 def test_the_architecture_page_names_existing_modules():

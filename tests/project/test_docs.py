@@ -172,12 +172,6 @@ def test_each_command_has_help(capsys):
             assert "Usage:" in capsys.readouterr().out
 
 
-def test_index_has_every_decision():
-    folder = ROOT / "docs/decisions"
-    index = (folder / "README.md").read_text(encoding="utf-8")
-    assert [page.name for page in folder.glob("0*.md") if f"]({page.name})" not in index] == []
-
-
 def test_citation():
     """CITATION.cff has the keys that its schema requires, and the values of pyproject.toml and README.md."""
     citation = yaml.safe_load((ROOT / "CITATION.cff").read_text(encoding="utf-8"))

@@ -245,7 +245,7 @@ def verdict_agrees_with_reach(fleet, summary, stayed):
         )
         return any(devices <= group for group in nx.strongly_connected_components(graph))
 
-    # Decision 0100 gives no warning for fewer rounds than a long outage, as of a device that arrives in them.
+    # The reach gives no warning for fewer rounds than a long outage, as of a device that arrives in them.
     judged = {device for device, life in stayed.items() if first - staleness in life.rounds}
     if not are_connected(judged, first - 1 - staleness):
         applied["separated"] += 1

@@ -3,7 +3,7 @@
 Devices do not wait for each other, so several rounds may be open. A device sends its parameters before the
 report of their round. If the report comes without them, the round gets no mean rather than a wrong one.
 """
-# See docs/decisions/0090-the-coordinator-sums-and-a-device-evaluates.md
+# See docs/decisions/results.md#the-averaged-model
 
 from dataclasses import dataclass, field
 

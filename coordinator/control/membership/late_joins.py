@@ -2,7 +2,7 @@
 
 From the start on they count as lost, so that they join as a lost device returns. No death is logged.
 """
-# See docs/decisions/0077-late-devices-count-as-lost.md
+# See docs/decisions/failures.md#late-devices
 
 from bisect import insort
 from collections.abc import Sequence

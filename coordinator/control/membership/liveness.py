@@ -1,5 +1,5 @@
 """Timeouts of a run: which devices count as lost because they are silent or hang."""
-# See docs/decisions/0009-deadlines.md
+# See docs/decisions/failures.md#timeouts
 
 from dataclasses import dataclass
 

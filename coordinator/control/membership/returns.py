@@ -2,7 +2,7 @@
 
 A living neighbour, its donor, sends it parameters and round. The others learn its new address.
 """
-# See docs/decisions/0047-a-dead-device-comes-back.md
+# See docs/decisions/failures.md#restarted-devices
 
 from dataclasses import dataclass
 from math import inf

@@ -1,5 +1,5 @@
 """How devices agree on the encoding of their data, and keep to the data with which the run began."""
-# See docs/decisions/0052-devices-agree-on-data-through-the-coordinator.md
+# See docs/decisions/data.md#agreement-on-a-schema
 
 from collections.abc import Callable
 from contextlib import suppress

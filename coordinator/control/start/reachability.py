@@ -1,5 +1,5 @@
 """Finds devices that need another address, so that devices on other hosts can reach them."""
-# See docs/decisions/0035-addresses-that-others-can-reach.md
+# See docs/decisions/transport.md#addresses
 
 from collections.abc import Sequence
 

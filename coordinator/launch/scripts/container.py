@@ -5,7 +5,7 @@ listens at a Unix socket in FOLDER, a common volume. Each connection starts COMM
 sends a line of JSON with variables and the log file, and then one byte for each signal. The answer is the
 exit code. With `--gpus SETTINGS` before FOLDER, the script sees only one of the container's GPUs.
 """
-# See docs/decisions/0026-as-many-as-the-name-has-addresses.md
+# See docs/decisions/processes.md#containers
 
 import errno
 import json

@@ -1,5 +1,5 @@
 """Gives each script one GPU, on this host or in the containers of a Compose file."""
-# See docs/decisions/0027-the-coordinator-assigns-gpus.md
+# See docs/decisions/processes.md#placement-on-gpus
 
 import json
 import os

@@ -2,7 +2,7 @@
 
 It mirrors the user's folder. Files that a script may replace are copied, since it would write through a link.
 """
-# See docs/decisions/0340-scripts-continue-from-the-newest-model.md
+# See docs/decisions/scripts.md#resumed-scripts
 
 import os
 import re

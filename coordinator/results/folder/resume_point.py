@@ -1,5 +1,5 @@
 """Finds the round from which an interrupted run can continue: the newest one that all devices have saved."""
-# See docs/decisions/0043-a-run-continues-from-its-folder.md
+# See docs/decisions/failures.md#checkpoints
 
 from array import array
 from collections import defaultdict

@@ -3,7 +3,7 @@
 Columns have the names and units of `summary.json`. Without simulated time (`runtime.clock = "wall"`),
 simulated seconds and joules are NaN.
 """
-# See docs/decisions/0041-results-as-pandas-tables.md
+# See docs/decisions/results.md#tables-of-results
 
 from collections import defaultdict
 from collections.abc import Iterable

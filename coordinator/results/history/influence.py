@@ -2,9 +2,9 @@
 
 The set of devices that can have influenced a device is an integer with one bit for each. Training sets a
 device's own bit, and mixing adds the sender's set as it was when it sent. Sets only grow, which also covers
-what codecs, corrections and optimisers remember. See decision 0100.
+what codecs, corrections and optimisers remember.
 """
-# See docs/decisions/0100-a-run-is-judged-by-what-was-mixed.md
+# See docs/decisions/results.md#reach
 
 from bisect import bisect_left
 from collections import defaultdict, deque

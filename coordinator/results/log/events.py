@@ -2,7 +2,7 @@
 
 A device's `Report` is stored as it was sent (protocol/wire/messages/); the coordinator creates the others.
 """
-# See docs/decisions/0006-the-report-is-the-log-line.md
+# See docs/decisions/results.md#the-event-log
 
 import json
 from collections import Counter

@@ -3,7 +3,7 @@
 Clocks of different hosts are never compared. Events are ordered by round, and the first round of a process
 begins when the round before it has ended on all devices.
 """
-# See docs/decisions/0082-ranks-sign-their-records-and-sites-keep-logs.md
+# See docs/decisions/sites.md#ranks-and-merged-logs
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

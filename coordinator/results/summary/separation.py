@@ -1,8 +1,9 @@
 """Finds the groups into which the devices of a run have fallen, from the links over which they mixed.
 
 Groups are the strongly connected components of the links that work, so mere distance separates no devices.
-A link that chance has left unused counts as working. See decision 0100.
+A link that chance has left unused counts as working.
 """
+# See docs/decisions/results.md#reach
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence

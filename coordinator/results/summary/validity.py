@@ -2,7 +2,7 @@
 
 Each kind of reason has one function, and `invalid_reasons` lists all of them.
 """
-# See docs/decisions/0029-results-that-are-not-valid-end-with-1.md
+# See docs/decisions/results.md#invalid-results
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

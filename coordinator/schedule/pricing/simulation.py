@@ -3,7 +3,7 @@
 The result is the energy of every device for sending, receiving and idling, averaged over several draws of
 fades and losses.
 """
-# See docs/decisions/0036-aggregations-are-priced-by-a-replay.md
+# See docs/decisions/aggregation.md#costs-of-a-schedule
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

@@ -1,5 +1,5 @@
 """Decides which runs share a curve of a figure, and so a row of a table."""
-# See docs/decisions/0370-what-defines-a-curve.md
+# See docs/decisions/studies.md#curves-and-rows
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

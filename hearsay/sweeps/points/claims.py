@@ -3,7 +3,7 @@
 They need no locks and no common clock. The owner touches its claims regularly, and another process takes one
 over after it has seen no change for a minute, or at once if it can see that the owner has ended.
 """
-# See docs/decisions/0310-points-are-claimed-by-files.md
+# See docs/decisions/studies.md#sweeps-on-many-hosts
 
 import errno
 import os

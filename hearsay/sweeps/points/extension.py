@@ -1,5 +1,5 @@
 """More rounds for a finished point: a copy of its run continues, if it then equals a new, longer run."""
-# See docs/decisions/0400-a-study-goes-on.md
+# See docs/decisions/studies.md#continued-sweeps
 
 import shutil
 from collections.abc import Iterator, Sequence

@@ -3,7 +3,7 @@
 A file has moved with a point if the relative path between the two is the same as before. All other paths
 count as settings: the code of another project may read further files, which have no hash.
 """
-# See docs/decisions/0400-a-study-goes-on.md
+# See docs/decisions/studies.md#continued-sweeps
 
 import re
 from dataclasses import dataclass

@@ -1,5 +1,5 @@
 """Chooses the link, the buckets and the kind of mean for a device's place in a tree or a ring."""
-# See docs/decisions/0140-large-models-pass-in-buckets.md
+# See docs/decisions/transport.md#buckets
 
 from dataclasses import replace
 from itertools import chain

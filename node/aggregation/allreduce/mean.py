@@ -1,5 +1,5 @@
 """The mean of one bucket on its way along a tree or a ring, and its form for a link without losses."""
-# See docs/decisions/0022-a-schedule-is-for-an-epoch.md
+# See docs/decisions/aggregation.md#schedules-of-trees-and-rings
 
 from abc import ABC, abstractmethod
 from collections import Counter

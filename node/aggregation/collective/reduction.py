@@ -4,7 +4,7 @@ A device cuts its edges to lost neighbours. Cuts spread and only grow, so all de
 and values count only for the cut under which they were sent. A neighbour that has moved on answers within
 its next exchange or call, with the result if it has one.
 """
-# See docs/decisions/0130-a-waiting-device-follows-the-rounds.md
+# See docs/decisions/scripts.md#collective-calls
 
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, partial, reduce

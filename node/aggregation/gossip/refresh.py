@@ -5,7 +5,7 @@ that arrived from all neighbours replaces the noisy sum of their copies. If a pa
 neighbour, the old copies stay, because a sum cannot be taken apart. Every device then tells its neighbours
 which packets it replaced, so that both ends of a link continue from the same copy.
 """
-# See docs/decisions/0020-analog-refresh.md
+# See docs/decisions/radio.md#analog-differences
 
 from math import inf
 

@@ -2,7 +2,7 @@
 
 All values that a device has learned by itself leave through `SecureSums._mean_`, under masks.
 """
-# See docs/decisions/0300-a-secure-run-sends-only-masked-sums.md
+# See docs/decisions/sites.md#secure-aggregation
 
 from dataclasses import dataclass, field
 from math import nan

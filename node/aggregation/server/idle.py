@@ -4,7 +4,7 @@ Both ends draw these idle rounds from the seed, so their link needs no void fram
 simulated times at which the rounds end. The server sends several of them at once, and the client then runs
 and reports these rounds one after the other.
 """
-# See docs/decisions/0060-the-server-lies-with-device-0.md
+# See docs/decisions/aggregation.md#the-server
 
 from collections import deque
 from functools import cached_property, partial

@@ -1,5 +1,5 @@
 """The round of a device in a run with a server: its update, then its phases."""
-# See docs/decisions/0060-the-server-lies-with-device-0.md
+# See docs/decisions/aggregation.md#the-server
 
 from collections.abc import Sequence
 from itertools import chain

@@ -4,7 +4,7 @@ Such a straggler gets a void frame in place of the model, so no backlog builds u
 rounds that the server has ended meanwhile, and takes no local steps until it has a new model. So every update
 starts from the model of its own round. A final average gives the last model to all clients.
 """
-# See docs/decisions/0060-the-server-lies-with-device-0.md
+# See docs/decisions/aggregation.md#the-server
 
 from node.aggregation.server.phases import Round
 from node.aggregation.server.role import Role

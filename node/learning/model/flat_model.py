@@ -4,7 +4,7 @@ Trained parameters, then running statistics, are views of one contiguous float32
 updates x, mixing x updates the model, and sending the model means sending x. There is no copy to keep in
 sync. Frozen and local tensors lie outside x.
 """
-# See docs/decisions/0012-one-flat-vector.md
+# See docs/decisions/aggregation.md#one-flat-vector
 
 import hashlib
 from abc import ABC, abstractmethod

@@ -2,7 +2,7 @@
 
 It consists of buffers of the module, so it is part of the model's file and of its `state_dict`.
 """
-# See docs/decisions/0270-a-verdict-describes-the-model-in-use.md
+# See docs/decisions/data.md#the-verdict
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

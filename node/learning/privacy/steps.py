@@ -4,7 +4,7 @@ A batch has each of n samples with probability q. With the largest norm C and th
 
     g = (sum over the batch of g_i min(1, C / ||g_i||) + N(0, s^2 C^2)) / (q n)
 """
-# See docs/decisions/0065-privacy-by-opacus.md
+# See docs/decisions/sites.md#differential-privacy
 
 import os
 from collections.abc import Callable

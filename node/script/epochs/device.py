@@ -1,5 +1,5 @@
 """The device's part in `peer.epochs`: it meets the others after each epoch, and finds the first one."""
-# See docs/decisions/0340-scripts-continue-from-the-newest-model.md
+# See docs/decisions/scripts.md#resumed-scripts
 
 from typing import NamedTuple
 

@@ -1,5 +1,5 @@
 """The loop of `peer.epochs` in one process: it restores an epoch, and stores the end of each further one."""
-# See docs/decisions/0340-scripts-continue-from-the-newest-model.md
+# See docs/decisions/scripts.md#resumed-scripts
 
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -4,4 +4,4 @@ The first rank is an ordinary device with a copy of the whole model on the host.
 the peer together. The others then follow the first rank's orders, to gather or scatter one tensor at a time,
 until it sends the result of the call.
 """
-# See docs/decisions/0170-the-first-rank-stands-for-a-job.md
+# See docs/decisions/scripts.md#devices-of-several-ranks

@@ -9,7 +9,7 @@ Both ends dial each other. A device sends on the best connection that is up:
 Each end decides for itself, so a route is found and replaced without the coordinator. Only keys prove who has
 dialed; without keys, a link is direct or has no route.
 """
-# See docs/decisions/0075-links-find-their-own-route.md
+# See docs/decisions/transport.md#routes-and-the-relay
 
 from collections.abc import Callable, Iterable
 from time import monotonic

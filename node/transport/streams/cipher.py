@@ -4,7 +4,7 @@ Each stream has a random secret, which only its two ends know: it travels in a f
 HKDF-Expand (RFC 5869) derives the ticket from it, and a key of AES-256-GCM for each payload by its number.
 So a key encrypts one payload, and a payload is valid at one place of one stream only.
 """
-# See docs/decisions/0057-large-payloads-under-aes-gcm.md
+# See docs/decisions/transport.md#encrypted-streams
 
 import socket
 import struct

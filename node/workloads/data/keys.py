@@ -1,5 +1,5 @@
 """Finds the column that identifies the persons or machines of a table, and the one that makes it a log."""
-# See docs/decisions/0250-test-rows-stand-for-future-rows.md
+# See docs/decisions/data.md#test-rows
 
 from collections.abc import Iterator
 from typing import NamedTuple

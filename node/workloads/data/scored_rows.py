@@ -1,5 +1,5 @@
 """Which rows of a common test set a device scores."""
-# See docs/decisions/0470-who-scores-which-test-rows.md
+# See docs/decisions/results.md#test-scores
 
 from collections.abc import Sequence
 

@@ -2,7 +2,7 @@
 
 The warning may leave a site, so it names columns, but no value and no count.
 """
-# See docs/decisions/0250-test-rows-stand-for-future-rows.md
+# See docs/decisions/data.md#test-rows
 
 from dataclasses import dataclass, replace
 

@@ -1,5 +1,5 @@
 """The split of a data set into rows for training, validation and testing."""
-# See docs/decisions/0250-test-rows-stand-for-future-rows.md
+# See docs/decisions/data.md#test-rows
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

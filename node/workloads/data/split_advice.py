@@ -1,5 +1,5 @@
 """Proposes the groups and the time by which `hearsay init` holds out the rows of a table."""
-# See docs/decisions/0250-test-rows-stand-for-future-rows.md
+# See docs/decisions/data.md#test-rows
 
 import numpy as np
 

@@ -1,5 +1,5 @@
 """The cache of unpacked image sets: one file per machine, mapped into memory by all devices."""
-# See docs/decisions/0021-images-once-per-machine.md
+# See docs/decisions/data.md#built-in-image-sets
 
 from collections.abc import Mapping
 from hashlib import blake2b

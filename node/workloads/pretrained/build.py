@@ -1,5 +1,5 @@
 """The pretrained model of an experiment: the task and the labels decide which head it gets."""
-# See docs/decisions/0056-pretrained-models.md
+# See docs/decisions/data.md#pretrained-models
 
 import torch
 from torch import nn

@@ -1,5 +1,5 @@
 """Drafts a data dictionary from one table, without its rare values, identifiers and remarks."""
-# See docs/decisions/0280-a-dictionary-replaces-the-statistics-of-sites.md
+# See docs/decisions/data.md#data-dictionaries
 
 import json
 from collections import Counter

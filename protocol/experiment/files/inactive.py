@@ -1,5 +1,5 @@
 """Settings without effect: those that need another value of some other setting."""
-# See docs/decisions/0038-settings-without-effect-are-refused.md
+# See docs/decisions/studies.md#settings-without-effect
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,5 +1,5 @@
 """The recipe of an experiment: the choices of `hearsay init` and of rules, which give way to the user's."""
-# See docs/decisions/0190-a-recipe-gives-way.md
+# See docs/decisions/studies.md#recipes
 
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping

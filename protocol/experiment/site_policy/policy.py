@@ -1,5 +1,5 @@
 """The file in which a site states its terms."""
-# See docs/decisions/0160-a-site-enforces-its-own-policy.md
+# See docs/decisions/sites.md#site-policies
 
 from math import inf
 from pathlib import Path

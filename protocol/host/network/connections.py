@@ -6,7 +6,7 @@ ZeroMQ limits the size of a message's parts, but not their number: a message wit
 memory. Connections that have sent too much since a whole message was last read from them are closed, if
 the system counts their bytes.
 """
-# See docs/decisions/0044-keys-by-default.md
+# See docs/decisions/transport.md#keys
 
 import socket
 import struct

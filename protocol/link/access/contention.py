@@ -3,7 +3,7 @@
 Every device plays through the contention of the whole network, as a pure function of seed, round, gossip step
 and attempt. So both ends of a link agree without messages, whatever the host does.
 """
-# See docs/decisions/0070-every-device-plays-through-the-contention.md
+# See docs/decisions/radio.md#random-access
 
 from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache

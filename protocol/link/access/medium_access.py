@@ -12,7 +12,7 @@ A server with an analog radio has its uplink at the start of each superframe, an
 With `parallel` every link has its own band, and a device sends as soon as it is ready. With `aloha` and
 `csma` it then begins to contend (protocol/link/access/contention.py).
 """
-# See docs/decisions/0014-time-is-a-grid-of-superframes.md
+# See docs/decisions/radio.md#slots
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

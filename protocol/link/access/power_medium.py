@@ -1,5 +1,5 @@
 """Random access with `radio.sensing = "power"`: what a contention means for the frame on one link."""
-# See docs/decisions/0070-every-device-plays-through-the-contention.md
+# See docs/decisions/radio.md#random-access
 
 from collections.abc import Iterable
 from functools import lru_cache

@@ -12,7 +12,7 @@ energy of a run is the sum over its devices, and also the sum over its links plu
 Source of the computing model: Burd and Brodersen, "Processor design for portable systems", J. VLSI Signal
 Processing 13, 1996.
 """
-# See docs/decisions/0016-idle-power-is-a-base-load.md
+# See docs/decisions/radio.md#idle-power
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -15,7 +15,7 @@ format, so each takes the places of four 8-bit numbers or of two float16.
 
 The bytes of the CRC-32 are never written: the channel knows the result without it (bit_errors.py).
 """
-# See docs/decisions/0003-trailers-apart-from-the-body.md
+# See docs/decisions/transport.md#layout-of-a-payload
 
 from dataclasses import dataclass, field, replace
 from functools import cached_property

@@ -14,7 +14,7 @@ kernels nor streams, memory limits or NCCL. It relies on private interfaces of t
 - `operators.py` treats the operators for which that kernel does not suffice.
 - `startup/` is added to PATH and PYTHONPATH, for its `nvidia-smi` and its `sitecustomize.py`.
 """
-# See docs/decisions/0200-gpu-tests-run-on-host-cuda.md
+# See docs/decisions/processes.md#tests-without-a-gpu
 
 BUILD_VARIABLE = "HOST_CUDA_BUILD"
 """The environment variable that names the folder of the build."""

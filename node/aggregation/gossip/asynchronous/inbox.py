@@ -15,7 +15,7 @@ learn which frames arrive by L waits for a sender with a smaller (L, k). So the 
 With a staleness of s rounds, a device is at most s + 1 rounds ahead of a neighbour, and in round k no frame
 older than k - s is still to come. The inbox therefore holds at most 2 s + 2 frames of a neighbour.
 """
-# See docs/decisions/0024-the-newest-frame-counts-until-it-is-too-old.md
+# See docs/decisions/aggregation.md#asynchronous-gossip
 
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping
