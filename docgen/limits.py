@@ -19,7 +19,7 @@ INTRODUCTION = """\
 # Size limits
 
 Hearsay refuses larger inputs with a message that names the limit. A run must also
-[fit into memory](rules/deployment.md#speed-and-memory), and [each setting](settings.md) has its own range."""
+[fit into memory](rules/speed.md), and [each setting](settings.md) has its own range."""
 LIMITS = {
     "devices": f"{MAX_DEVICES:,}",
     "devices with a complete, expander or time-varying graph, sleep, a tree, a ring all-reduce, a policy, "

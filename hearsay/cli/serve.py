@@ -47,7 +47,7 @@ def serve(
     """Serve the dashboard for running and finished runs.
 
     Prints its address, and serves until Ctrl-C. It only reads, and finds new runs automatically. Connections
-    are not encrypted, so use an SSH tunnel across networks. See `hearsay docs tutorial`.
+    are not encrypted, so use an SSH tunnel across networks. See `hearsay docs dashboard`.
 
     Example: hearsay serve runs
     """

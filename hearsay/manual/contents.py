@@ -16,6 +16,7 @@ PARTS: Mapping[str, tuple[str, ...]] = {
         "studies",
         "data",
         "components",
+        "dashboard",
     ),
     "Containers": ("docker", "clusters"),
     "GPUs": ("gpus",),
@@ -31,6 +32,27 @@ PARTS: Mapping[str, tuple[str, ...]] = {
         "papers/deepseek-r1",
         "theory",
     ),
+    "Rules": (
+        "rules/radio",
+        "rules/topology",
+        "rules/methods",
+        "rules/budgets",
+        "rules/failures",
+        "rules/studies",
+        "rules/data",
+        "rules/components",
+        "rules/docker",
+        "rules/clusters",
+        "rules/gpus",
+        "rules/speed",
+        "rules/scripts",
+        "rules/fleet",
+        "rules/tables",
+        "rules/networks",
+        "rules/site-policy",
+        "rules/privacy",
+        "rules/install",
+    ),
     REFERENCE: (
         "settings",
         "experiment",
@@ -40,15 +62,11 @@ PARTS: Mapping[str, tuple[str, ...]] = {
         "api",
         "run-folder",
         "bench-reference",
-        "rules/radio",
-        "rules/inputs",
-        "rules/training",
-        "rules/deployment",
         "rules/events",
         "glossary",
         "upgrading",
     ),
 }
-"""The pages for users by purpose. Each part begins with the page to start from."""
+"""The pages for users by purpose. Each part of guides begins with the page to start from."""
 FOR_DEVELOPERS = ("decisions/", "developers/")
 """Folders whose pages are neither listed nor searched."""

@@ -40,7 +40,7 @@ class LastRun(BaseModel):
 
 
 class Status(BaseModel):
-    """What a process reports of itself; docs/rules/deployment.md describes the fields."""
+    """What a process reports of itself; docs/rules/fleet.md describes the fields."""
 
     role: Literal["site", "coordinator"] = "site"
     state: State = "starting"

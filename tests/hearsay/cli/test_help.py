@@ -48,10 +48,10 @@ def test_flags_show_no_value(words):
 
 @pytest.mark.parametrize(
     "name",
-    ["rules/deployment", "rules/deployment.md", "docs/rules/deployment.md", "../rules/deployment.md#a"],
+    ["rules/fleet", "rules/fleet.md", "docs/rules/fleet.md", "../rules/fleet.md#a"],
 )
 def test_docs_prints_a_page_by_its_name_or_link(name):
-    assert invoke("docs", name, "--markdown").stdout == (ROOT / "docs/rules/deployment.md").read_text("utf-8")
+    assert invoke("docs", name, "--markdown").stdout == (ROOT / "docs/rules/fleet.md").read_text("utf-8")
 
 
 @pytest.mark.parametrize(

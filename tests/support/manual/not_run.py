@@ -80,13 +80,13 @@ NOT_RUN = {
         "bash sweep.sh": ["Slurm", f"{SLURM}::test_tuned_sweep_survives_a_dead_node"],
         "--launcher ray": ["Ray", f"{RAY}::test_tuned_sweep_survives_a_dead_node"],
     },
-    "docs/tutorial.md": {
+    "docs/dashboard.md": {
         "ssh -L": ["another host"],
     },
     "docs/papers/deepseek-r1.md": {
         "reproduce r1": ["downloads SmolLM2, also with --quick"],
     },
-    "docs/rules/deployment.md": {
+    "docs/rules/gpus.md": {
         "cd docker": ["Docker and GPUs"],
         "NODES_PER_GPU": [
             "Docker and GPUs",

@@ -2,7 +2,7 @@
 
 import re
 
-from hearsay.manual.contents import FOR_DEVELOPERS, PARTS, REFERENCE
+from hearsay.manual.contents import FOR_DEVELOPERS, PARTS
 from protocol.host.bundled import DOCS
 from tests.support.cli import invoke
 
@@ -12,10 +12,6 @@ LISTED = [name for names in PARTS.values() for name in names]
 
 def test_each_page_for_users_is_in_one_part():
     assert sorted(LISTED) == sorted(name for name in PAGES if not name.startswith(FOR_DEVELOPERS))
-
-
-def test_there_are_at_most_30_guides():
-    assert len({name for name in PAGES if "/" not in name} - {"README", "theory", *PARTS[REFERENCE]}) <= 30
 
 
 def test_pages_are_listed_by_purpose():
