@@ -13,8 +13,8 @@ RELEASE = "0.10"
 
 
 def unannounced(recorded, today, changelog):
-    """Return a line for each broken fact whose name is missing in the sections above that of the release."""
-    news, _ = changelog.split(f"\n## {RELEASE}\n")
+    """Return a line for each broken fact whose name is missing in the changelog of later releases."""
+    news, *_ = changelog.split(f"\n## {RELEASE}\n")  # its section stays until the next release begins
     return [line for line in broken(recorded, today) if not mentions(news, name_of(line))]
 
 
