@@ -31,9 +31,7 @@ def test_the_architecture_page_names_existing_modules():
 
 
 def test_the_optional_subjects_name_existing_files():
-    section = (ROOT / "CONTRIBUTING.md").read_text("utf-8").split("### Optional subjects")[1].split("###")[0]
-    rows = re.findall(r"(?m)^\|.+\| (`.+) \| (`.+) \|$", section)
-    assert rows
-    for source, tests in rows:
-        for folder, cell in ((ROOT, source), (ROOT / "tests", tests)):
-            assert [name for name in re.findall("`(.+?)`", cell) if not any(folder.glob(name))] == []
+    page = (ROOT / "docs/developers/source.md").read_text("utf-8")
+    named = re.findall("`(.+?)`", page.split("\n## Optional subjects")[1].split("\n## ")[0])
+    assert named
+    assert [name for name in named if not (ROOT / name).exists()] == []

@@ -1,4 +1,4 @@
-"""CONTRIBUTING.md names the functions that a parameter vector passes in a round, in their order."""
+"""docs/developers/source.md names the functions that a parameter vector passes in a round, in their order."""
 
 import dataclasses
 import re
@@ -30,8 +30,8 @@ def holds(value, num_bytes):
 
 
 def read_guide():
-    contributing = (ROOT / "CONTRIBUTING.md").read_text()
-    return contributing.split("\n## The path of a parameter vector")[1].split("\n## ")[0]
+    page = (ROOT / "docs/developers/source.md").read_text("utf-8")
+    return page.split("\n## The path of a parameter vector")[1].split("\n## ")[0]
 
 
 def steps_of(*titles):
