@@ -8,7 +8,7 @@ from mkdocs.structure.files import File, Files, InclusionLevel
 from mkdocs.structure.pages import Page
 
 from docgen import notebook
-from hearsay.manual.contents import FOR_DEVELOPERS, PARTS, REFERENCE
+from hearsay.manual.contents import LISTED, PARTS, REFERENCE
 
 NOTEBOOK_PAGE = "study.md"
 
@@ -29,7 +29,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     parts[REFERENCE].append({"Example notebook": NOTEBOOK_PAGE})
     config.nav = [{title: entries} for title, entries in parts.items()]
     for page in pages:
-        if page.src_uri.startswith(FOR_DEVELOPERS):
+        if _is_for_developers(page):
             page.inclusion = InclusionLevel.NOT_IN_NAV  # they are built, since guides link to them
     files.append(File.generated(config, NOTEBOOK_PAGE, content=notebook.as_markdown()))
     links = {
@@ -49,9 +49,13 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Let links to the notebook lead to its page, and keep the pages for developers out of the search."""
-    if page.file.src_uri.startswith(FOR_DEVELOPERS):
+    if _is_for_developers(page.file):
         page.meta.update(search={"exclude": True}, hide=["navigation"])
     return markdown.replace(f"../examples/{notebook.FILE.name})", f"{NOTEBOOK_PAGE})")
+
+
+def _is_for_developers(file: File) -> bool:
+    return file.src_uri != NOTEBOOK_PAGE and file.src_uri.removesuffix(".md") not in LISTED
 
 
 def _text(path: Path) -> str:

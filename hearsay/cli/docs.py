@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from hearsay.cli.exits import report_errors
-from hearsay.manual.contents import FOR_DEVELOPERS, PARTS
+from hearsay.manual.contents import LISTED, PARTS
 from hearsay.manual.wrapping import MAX_WIDTH, labelled, wrap
 from protocol.errors import BadInput
 from protocol.host.bundled import DOCS
@@ -42,7 +42,7 @@ def docs(
     """
     with report_errors():
         files = {file.relative_to(DOCS).with_suffix("").as_posix(): file for file in DOCS.rglob("*.md")}
-        listed = {name: file for name, file in sorted(files.items()) if not name.startswith(FOR_DEVELOPERS)}
+        listed = {name: file for name, file in sorted(files.items()) if name in LISTED}
         query = " ".join([word, *context.args]).strip()
         name = re.sub(r"^(docs/|\.\./)|(\.md)?(#.*)?$", "", query)
         width = max(_MIN_WIDTH, min(MAX_WIDTH, shutil.get_terminal_size().columns))

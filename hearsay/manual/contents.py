@@ -17,10 +17,11 @@ PARTS: Mapping[str, tuple[str, ...]] = {
         "data",
         "components",
         "dashboard",
+        "developers/ns3",
     ),
     "Containers": ("docker", "clusters"),
     "GPUs": ("gpus",),
-    "Latency": ("bench", "speed", "slow-links"),
+    "Latency": ("bench", "speed", "slow-links", "developers/benchmarks"),
     "Your script": ("scripts", "migrating"),
     "Real sites": ("fleet", "tables", "encoders", "networks", "consortium", "site-policy", "privacy"),
     "Papers": (
@@ -68,5 +69,5 @@ PARTS: Mapping[str, tuple[str, ...]] = {
     ),
 }
 """The pages for users by purpose. Each part of guides begins with the page to start from."""
-FOR_DEVELOPERS = ("decisions/", "developers/")
-"""Folders whose pages are neither listed nor searched."""
+LISTED = tuple(name for names in PARTS.values() for name in names)
+"""The pages that are searched. The others are for developers."""

@@ -16,7 +16,7 @@ _QUERY = """
     SELECT page, title || heading, snippet(manual, 3, '', '', '...', 24), bm25(manual, 2, 10, 4, 1) AS score
     FROM manual WHERE manual MATCH ? ORDER BY score
 """
-_REFERENCE = ("api", "combinations", "commands", "settings", "rules/")
+_REFERENCE = ("api", "combinations", "commands", "settings", "rules/", "developers/")
 """Pages that mention nearly every word. A guide that matches equally well comes first."""
 _REFERENCE_WEIGHT = 0.7
 _FILLER_WORDS = {"a", "an", "can", "do", "does", "how", "i", "is", "my", "the", "to", "use", "what", "why"}

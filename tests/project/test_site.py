@@ -12,7 +12,7 @@ from markdown import markdown
 from mkdocs.config import load_config
 
 from docgen import formulas
-from hearsay.manual.contents import FOR_DEVELOPERS, PARTS
+from hearsay.manual.contents import LISTED, PARTS
 from tests.support import ROOT
 
 
@@ -72,12 +72,12 @@ def test_site_has_no_broken_link_and_loads_nothing_from_other_hosts(tmp_path):
         r'href="(\S+)\.html" class="md-tabs__link">\s*(.+?)\s*</a>', pages[tmp_path / "index.html"]
     )
     assert tabs == [(names[0].replace("README", "index"), title) for title, names in PARTS.items()]
-    assert tmp_path / "developers/benchmarks.html" in pages
+    assert tmp_path / "developers/architecture.html" in pages
     searched = [
         one["location"] for one in json.loads((tmp_path / "search/search_index.json").read_text())["docs"]
     ]
-    assert "tutorial.html" in searched
-    assert not [one for one in searched if one.startswith(FOR_DEVELOPERS)]
+    names = {one.partition(".html")[0].replace("index", "README") for one in searched}
+    assert names == {*LISTED, "study"}
     for path, page in pages.items():
         text = re.sub(r"<(code|script)\b.*?</\1>", "", page, flags=re.DOTALL)
         assert not re.search(r"\$[^$<]*[\\_^][^$<]*\$|\$\$", text), (
