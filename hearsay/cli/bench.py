@@ -9,8 +9,7 @@ import typer
 
 from hearsay.cli.exits import report_errors
 from hearsay.cli.options import AsJson, BaseImage, Mounts, Overrides, is_given
-from hearsay.cli.script_command import WithScript, command_after_dashes
-from hearsay.cli.usage import WithRemedies
+from hearsay.cli.usage import WithRemedies, WithScript, command_after_dashes
 from protocol.errors import EXIT_SIGNAL
 
 bench = typer.Typer(help="Benchmark rounds on this host, and compare benchmarks.", no_args_is_help=True)

@@ -5,8 +5,7 @@ from typing import Annotated
 
 import typer
 
-from hearsay.cli.exits import report_errors
-from hearsay.cli.trained import choose_model, hand_to_node
+from hearsay.cli.exits import hand_to_node, report_errors
 from protocol.errors import BadInput
 
 
@@ -88,6 +87,7 @@ def export(
 
 def _export_model(run_dir: Path, device: str, out: Path, model_format: str, *, personal: bool) -> None:
     from coordinator.results.history.chosen_model import choose_devices
+    from coordinator.results.history.chosen_run import choose_model
     from protocol.wire.node_calls import ExportRequest
 
     run_dir = choose_model(run_dir, "")

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from hearsay.cli.exits import report_errors
-from hearsay.cli.trained import ModelDevice, SiteRun, find_run, hand_to_node
+from hearsay.cli.exits import hand_to_node, report_errors
+from hearsay.cli.options import ModelDevice, SiteRun
 from protocol.errors import BadInput
 
 
@@ -56,6 +56,7 @@ def generate(
     """
     with report_errors():
         from coordinator.results.history.chosen_model import choose_devices
+        from coordinator.results.history.chosen_run import find_run
         from protocol.wire.node_calls import GenerationRequest
 
         run_dir, experiment = find_run(run_dir, run_id)

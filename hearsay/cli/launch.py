@@ -1,17 +1,12 @@
 """`hearsay launch`: runs an experiment whose devices are copies of the user's own script."""
 
-import sys
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from hearsay.cli.exits import report_errors
-from hearsay.cli.options import AsJson, Figure, File, Overrides
-from hearsay.cli.run import NEEDS_OUT, Live, Out, Resumes, print_outcome, serving_page
-from hearsay.cli.script_command import NEEDS_DASHES, command_after_dashes
-from hearsay.cli.serve import Port
-from hearsay.cli.usage import parse_baselines, script_command
+from hearsay.cli.exits import interruptible, report_errors
+from hearsay.cli.options import AsJson, Figure, File, Live, Out, Overrides, Port, Resumes
+from hearsay.cli.usage import NEEDS_DASHES, command_after_dashes
 from protocol.errors import BadInput
 
 
@@ -52,53 +47,13 @@ def launch(
 
     Example: hearsay launch net.toml -- python train.py --epochs 3
     """
-    from coordinator.control.interrupt import Interrupt
-    from coordinator.launch.scripts.launcher import ScriptLauncher
-    from coordinator.launch.scripts.user_script import UserScript
-    from coordinator.run import run_and_compare
-    from hearsay.terminal.console import open_console
-    from hearsay.terminal.live_view import LiveView
-    from protocol.experiment.files.toml_file import load_for_script
-    from protocol.stored.begun import as_begun
+    from hearsay.running.foreground import Foreground
+    from hearsay.running.request import RunRequest
+    from hearsay.running.starting import launch_script
 
-    console = open_console(stderr=as_json)
-    with report_errors(result_on_stdout=as_json):
+    with report_errors(result_on_stdout=as_json), interruptible() as interrupt:
         command = command_after_dashes(context)
-        if command is None or context.args:
-            raise BadInput(_explain_missing_dashes(file, context.args))
-        if resumes and out is None:
-            raise BadInput(NEEDS_OUT)
-        experiment = load_for_script(as_begun(file, out if resumes else None), overrides or ())
-        baselines = parse_baselines(compare, file, overrides or (), command)
-        launcher = ScriptLauncher(
-            UserScript.of(command), insecure, terminal=lambda: sys.stderr if as_json else sys.stdout
-        )
-        with (
-            Interrupt.caught() as interrupt,
-            serving_page(out or Path("runs"), console, live=live, port=port),
-        ):
-            summary = run_and_compare(
-                experiment,
-                out,
-                baselines,
-                watch=lambda title, variant: LiveView(console, variant, title),
-                interrupt=interrupt,
-                launcher=launcher,
-                resumes=resumes,
-                draws=figure,
-            )
-    print_outcome(console, interrupt, summary, out or launcher.reserved, as_json=as_json, launcher=launcher)
-    with report_errors(result_on_stdout=as_json):
-        launcher.require_success()
-
-
-def _explain_missing_dashes(file: Path, surplus: list[str]) -> str:
-    """Return the remedy for a command line that lacks `--`, and perhaps also the experiment."""
-    from protocol.experiment.files.finding import script_in_place_of_experiment
-
-    scripts = [word for word in (str(file), *surplus) if word.endswith(".py")]
-    if scripts and (file.suffix == ".py" or file.name.startswith("python")) and file.suffix != ".toml":
-        return f"{file}: is not an experiment; {script_in_place_of_experiment(scripts[0])}"
-    if surplus and all("=" in word for word in surplus):
-        return f"{surplus[0]}: each setting needs its own --set, and {NEEDS_DASHES}"
-    return f"{NEEDS_DASHES}: hearsay launch {file} -- {script_command(surplus or ['train.py'])}"
+        if command is None:
+            raise BadInput(f"{NEEDS_DASHES}, as in hearsay launch experiment.toml -- python train.py")
+        request = RunRequest.read(file, overrides or (), out, compare, resumes=resumes, for_script=True)
+        launch_script(Foreground(interrupt, as_json, figure, live, port), request, command, insecure=insecure)

@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from hearsay.cli.exits import report_errors
-from hearsay.cli.trained import ModelDevice, SiteRun, find_run, hand_to_node
+from hearsay.cli.exits import hand_to_node, report_errors
+from hearsay.cli.options import ModelDevice, SiteRun
 from protocol.errors import BadInput
 
 
@@ -51,6 +51,7 @@ def predict(
     """
     with report_errors():
         from coordinator.results.history.chosen_model import choose_devices
+        from coordinator.results.history.chosen_run import find_run
         from protocol.wire.node_calls import PredictionRequest
 
         run_dir, _ = find_run(run_dir, run_id)

@@ -8,16 +8,9 @@ from typing import Annotated
 import typer
 
 from hearsay.cli.exits import report_errors
+from hearsay.cli.options import Port
 from protocol.errors import BadInput
 from protocol.host.network.addresses import MAX_PORT
-
-Port = Annotated[
-    int | None,
-    typer.Option(
-        metavar="N",
-        help="Port of the dashboard; 0 picks any free port (default: the first free one from 8750).",
-    ),
-]
 
 
 def serve(

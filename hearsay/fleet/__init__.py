@@ -1,1 +1,1 @@
-"""What the commands of a run across sites do: issue invitations, and check the folders of sites."""
+"""What the commands of a run across sites do: invite, join, relay, approve, and check the health of sites."""

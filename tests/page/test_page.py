@@ -16,9 +16,9 @@ from scipy.spatial.distance import pdist
 
 from coordinator.launch.launcher import ExternalLauncher
 from coordinator.results.log.events import CoordinatorLost, Ended, MeanEvaluated
-from hearsay.cli.compose_run import ComposeRun
 from hearsay.dashboard.html_file import write_html
 from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS
+from hearsay.running.in_compose import ComposeRun
 from protocol.stored.reading import stored_experiment
 from protocol.stored.version import FORMAT
 from protocol.wire.class_counts import ClassReport

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import hearsay
-from hearsay.cli.trained import choose_model
+from coordinator.results.history.chosen_run import choose_model
 from node.host.addresses import interface_of
 from tests.support.preloaded import HEARSAY
 from tests.support.stored_study import (

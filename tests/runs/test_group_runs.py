@@ -8,8 +8,8 @@ import torch
 from safetensors.torch import load_file
 
 import hearsay
+from coordinator.results.history.chosen_run import choose_model
 from coordinator.results.sites.reader import find_sites, read_sites
-from hearsay.cli.trained import choose_model
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load_for_script
 from tests.support import ROOT, group_script

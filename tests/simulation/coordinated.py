@@ -12,8 +12,10 @@ from types import SimpleNamespace
 
 import typer
 
-import coordinator.run  # noqa: F401  # commands import these late, and only loaded modules get substitutes
-import hearsay.waiting  # noqa: F401
+import hearsay.fleet.joining  # commands import these late, and only loaded modules get substitutes
+import hearsay.running.launchers
+import hearsay.running.resuming
+import hearsay.running.starting  # noqa: F401
 from coordinator.control.relay import relay_of_run
 from coordinator.launch import fork_server
 from coordinator.launch.describe import measure
@@ -23,7 +25,8 @@ from coordinator.results.log.event_log import read_events
 from coordinator.results.summary.summary import Summary
 from coordinator.results.summary.table import print_summary
 from hearsay.cli.join import join
-from hearsay.cli.run import resume, run
+from hearsay.cli.resume import resume
+from hearsay.cli.run import run
 from hearsay.fleet.issuing import invitation_file, update_invitations
 from hearsay.terminal.live_view import LiveView
 from node.__main__ import main

@@ -13,6 +13,7 @@ import typer
 
 import hearsay.dry_run.policy_draft
 import hearsay.dry_run.text  # they are imported late, and only loaded modules get substitutes
+import hearsay.fleet.inviting
 import hearsay.standalone.invited  # noqa: F401
 from hearsay.cli.invite import invite
 from hearsay.cli.join import join

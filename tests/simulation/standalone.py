@@ -8,7 +8,8 @@ from random import Random
 
 import typer
 
-import hearsay.standalone.invited  # noqa: F401  # it is imported late, and only loaded modules get substitutes
+import hearsay.fleet.joining  # these are imported late, and only loaded modules get substitutes
+import hearsay.standalone.invited  # noqa: F401
 from coordinator.results.log.event_log import read_events
 from coordinator.results.outcome import report
 from coordinator.results.sites.merge import merge_sites

@@ -11,8 +11,8 @@ import pytest
 from typer.testing import CliRunner
 
 import hearsay
+from coordinator.results.history.chosen_run import choose_model
 from hearsay.cli.app import app
-from hearsay.cli.trained import choose_model
 from hearsay.fleet.folder_health import read_health
 from hearsay.fleet.issuing import update_invitations
 from node.site.gate import KEPT_TEXT, Gate

@@ -7,9 +7,9 @@ import pytest
 
 from coordinator.launch import replicas
 from coordinator.launch.launcher import ExternalLauncher
-from hearsay.cli.compose_run import ComposeRun
 from hearsay.deploy.host_paths import HOST_DATA, HOST_FOLDER, HOST_RUNS
 from hearsay.deploy.rendered import DEVICES
+from hearsay.running.in_compose import ComposeRun
 from protocol.errors import BadInput
 from protocol.host.notes import note
 from tests.support.rendering import experiment

@@ -8,12 +8,12 @@ import subprocess
 import pytest
 import yaml
 
-from coordinator.launch.output_file import refuse_output, write_output
 from coordinator.launch.resources.footprint import STANDALONE_BYTES, footprint
 from coordinator.launch.scripts.user_script import UserScript
 from hearsay.deploy.compose import render_compose
 from hearsay.deploy.compose_input import ComposeInput
 from hearsay.deploy.containers import device_groups, parse_cores, to_yaml
+from hearsay.deploy.writing import refuse_output, write_output
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from tests.support.rendering import ALIKE, SURVEY, UNLIKE, experiment

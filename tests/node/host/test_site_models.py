@@ -8,7 +8,7 @@ from itertools import count
 
 import pytest
 
-from hearsay.cli.trained import choose_model
+from coordinator.results.history.chosen_run import choose_model
 from node.control.earlier_models import open_start_files
 from node.control.site_files import LocalFiles
 from node.host.site_folder import SiteFolder

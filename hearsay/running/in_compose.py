@@ -20,7 +20,6 @@ from coordinator.launch.scripts.script_output import describe_end, last_lines, l
 from coordinator.results.folder.run_folder import LOGS, SUMMARY, has_run, is_unfinished
 from coordinator.results.log.event_log import is_written
 from coordinator.results.summary.summary import Summary
-from hearsay.cli.html_report import write_html_report
 from hearsay.deploy.host_paths import (
     DATA,
     HOST_DATA,
@@ -32,6 +31,7 @@ from hearsay.deploy.host_paths import (
 )
 from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, NODE, require_current_file
 from hearsay.deploy.system_libraries import advice_on_library
+from hearsay.running.foreground import write_html_report
 from protocol.errors import BadInput, HearsayError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import files_read

@@ -1,46 +1,23 @@
-"""What commands share that use a trained model, and so need torch."""
+"""Which folder has the model that a user asks for: that of a run, of its last stage, or one of a site."""
 
-import os
-import signal
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NoReturn, TypeAlias
 
-import typer
-
+from coordinator.results.log.parts import EVENTS
 from protocol.errors import BadInput
-
-if TYPE_CHECKING:
-    from protocol.experiment.experiment import Experiment
-
-ModelDevice: TypeAlias = Annotated[
-    str | None,
-    typer.Option(
-        metavar="N|mean",
-        help="Device whose model is used (default: the mean over devices, which export writes; if models are "
-        "personal, the first device; in a site folder, its device).",
-    ),
-]
-SiteRun: TypeAlias = Annotated[
-    str,
-    typer.Option(
-        "--run",
-        metavar="ID",
-        help="In a site folder, use the model of this run (default: the last finished one).",
-    ),
-]
+from protocol.experiment.checks.script import require_known_model
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.stages import last_stage
+from protocol.host.status import STATUS
+from protocol.host.storage.run_files import EXPERIMENT, parameters_file
+from protocol.stored.rank import require_whole_model
+from protocol.stored.reading import stored_experiment
+from protocol.stored.site import SITE_LOG
+from protocol.stored.site_models import FINISHED, held_models, hold_model, require_approved, site_models
 
 
 def choose_model(folder: Path, run_id: str) -> Path:
     """Return the folder with the model to use, and name the run of a site's model; raises BadInput."""
-    from coordinator.results.log.parts import EVENTS
-    from protocol.experiment.files.stages import last_stage
-    from protocol.host.status import STATUS
-    from protocol.host.storage.run_files import EXPERIMENT, parameters_file
-    from protocol.stored.rank import require_whole_model
-    from protocol.stored.site import SITE_LOG
-    from protocol.stored.site_models import FINISHED, held_models, hold_model, require_approved, site_models
-
     require_whole_model(folder)
     models = site_models(folder)
     held = held_models(folder)
@@ -81,18 +58,9 @@ def choose_model(folder: Path, run_id: str) -> Path:
     return folder
 
 
-def find_run(run_dir: Path, run_id: str) -> "tuple[Path, Experiment]":
+def find_run(run_dir: Path, run_id: str) -> tuple[Path, Experiment]:
     """Return folder and experiment of a run or its last stage; raises BadInput if its model is unknown."""
-    from protocol.experiment.checks.script import require_known_model
-    from protocol.stored.reading import stored_experiment
-
     run_dir = choose_model(run_dir, run_id)
     experiment = stored_experiment(run_dir)
     require_known_model(experiment, run_dir)
     return run_dir, experiment
-
-
-def hand_to_node(*arguments: str) -> NoReturn:
-    """Replace this process by one that loads torch, and keeps the terminal. Ctrl-C waits for its modules."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    os.execv(sys.executable, [sys.executable, "-P", "-m", "node", *arguments])  # noqa: S606

@@ -1,11 +1,37 @@
 """A systemd unit that keeps a site or a relay running across failures and reboots."""
 
+import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
+from hearsay.fleet.joining import SiteOptions
 from protocol.errors import EXIT_BAD_INPUT, BadInput
+from protocol.host.network.invitations import RelayKey, parse_address
+from protocol.host.network.peer_invitations import has_no_coordinator, read_invitation
+from protocol.metrics import metrics_address
 
 _WAITS = "# After a run, a site waits for the next one, or for hearsay resume."
+
+
+def unit_of(site: SiteOptions, *, is_relay: bool, uid: int | None) -> str:
+    """Return the unit that runs `hearsay join` or `hearsay relay` in this folder; raises BadInput."""
+    file = site.invitation
+    if site.folder is None and not is_relay:  # only a site folder remembers the protections of earlier runs
+        site = replace(site, folder=Path(f"site-{read_invitation(file).device}"))
+    options = site.of_device()
+    if site.coordinator:
+        options.append(f"--coordinator={parse_address(site.coordinator, '--coordinator')}")
+    if is_relay and options:
+        raise BadInput(f"{options[0]}: has no effect with --relay")
+    options += [f"--keepalive-wall-s={site.keepalive_wall_s}"] * bool(site.keepalive_wall_s)
+    if site.metrics:
+        metrics_address(site.metrics)
+        options.append(f"--metrics={site.metrics}")
+    what = f"relay at {RelayKey.read(file).url}" if is_relay else f"device {read_invitation(file).device}"
+    command = [sys.executable, "-P", "-m", "coordinator", "relay" if is_relay else "join"]
+    command += [str(file.absolute()), *options]
+    return render_systemd(f"Hearsay {what}", command, Path.cwd(), uid, has_one_run=has_no_coordinator(file))
 
 
 def render_systemd(
