@@ -7,9 +7,8 @@ from collections.abc import Mapping
 
 from coordinator.launch.resources.footprint import Footprint, memory_limit_bytes, task_limit_bytes
 from coordinator.launch.resources.programs import Answer, Command
-from hearsay.doctor.capacity import UNKNOWN
 from hearsay.doctor.facts import Cluster, ClusterNode
-from hearsay.doctor.finding import MIB, Finding, release, size
+from hearsay.doctor.finding import MIB, UNKNOWN, Finding, green, red, release, size, yellow
 from hearsay.doctor.launchers import Launcher
 from protocol.experiment.experiment import Experiment
 from protocol.host.extras import install_command
@@ -96,11 +95,11 @@ def nodes(
     if cluster.fault:
         if "forbidden" in cluster.fault.lower():
             remedy = "compare the devices with your quota: kubectl describe quota"
-            return Finding(check="nodes", status="yellow", found=cluster.fault, remedy=remedy)
+            return yellow("nodes", cluster.fault, remedy)
         remedy = REMEDIES[launcher]
-        return Finding(check="nodes", status="red", found=cluster.fault, remedy=remedy, stops=(launcher,))
+        return red("nodes", cluster.fault, remedy, (launcher,))
     if run.device_bytes is None:
-        return Finding(check="nodes", status="yellow", found=UNKNOWN, remedy="fix the device check first")
+        return yellow("nodes", UNKNOWN)
     cores, memory_bytes = experiment.runtime.torch_threads, memory_limit_bytes(max(run.container_bytes))
     if launcher == "slurm" and survey is not None:
         memory_bytes = task_limit_bytes(experiment, run, survey)
@@ -115,10 +114,10 @@ def nodes(
     found = f"{where} has the capacity for {fits} devices, {each} with {needs}"
     if fits < run.devices:
         remedy = f"use at most {fits} devices, or more nodes" if fits else "use larger nodes"
-        return Finding(check="nodes", status="red", found=found, remedy=remedy, stops=(launcher,), fits=fits)
+        return red("nodes", found, remedy, (launcher,), fits)
     newest = max((node.kubelet for node in cluster.nodes), key=release)
     if newest and release(newest) < release(MIN_KUBERNETES_VERSION):  # the control plane may be newer
         found += f"; its nodes have Kubernetes {newest}"
         remedy = f"the server needs {MIN_KUBERNETES_VERSION} or newer: see kubectl version"
-        return Finding(check="nodes", status="yellow", found=found, remedy=remedy, fits=fits)
-    return Finding(check="nodes", status="green", found=found, fits=fits)
+        return yellow("nodes", found, remedy, fits)
+    return green("nodes", found, fits)

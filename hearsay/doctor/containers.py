@@ -1,9 +1,8 @@
 """Checks of Docker: command, engine, compose plugin, memory for a container for each device."""
 
 from coordinator.launch.resources.footprint import COORDINATOR_BYTES, Footprint
-from hearsay.doctor.capacity import UNKNOWN
 from hearsay.doctor.facts import Docker
-from hearsay.doctor.finding import Finding, release, size
+from hearsay.doctor.finding import UNKNOWN, Finding, green, red, release, size, yellow
 
 MIN_ENGINE_VERSION = 23
 """Oldest engine that builds with BuildKit by default, which docker/Dockerfile needs."""
@@ -22,8 +21,8 @@ def docker(facts: Docker) -> Finding:
         found = f"engine {facts.engine} is too old"
         remedy = f"install Engine {MIN_ENGINE_VERSION} or newer: https://docs.docker.com/engine/install/"
     else:
-        return Finding(check="docker", status="green", found=f"engine {facts.engine}")
-    return Finding(check="docker", status="red", found=found, remedy=remedy, stops=("compose",))
+        return green("docker", f"engine {facts.engine}")
+    return red("docker", found, remedy, ("compose",))
 
 
 def compose(facts: Docker) -> Finding:
@@ -36,8 +35,8 @@ def compose(facts: Docker) -> Finding:
         found = f"{facts.compose} is too old"
     else:
         found = f"{facts.compose}, {wanted} or newer needed"
-        return Finding(check="compose", status="green", found=found)
-    return Finding(check="compose", status="red", found=found, remedy=remedy, stops=("compose",))
+        return green("compose", found)
+    return red("compose", found, remedy, ("compose",))
 
 
 def containers(facts: Docker, run: Footprint) -> Finding | None:
@@ -48,9 +47,7 @@ def containers(facts: Docker, run: Footprint) -> Finding | None:
     if not facts.engine or not facts.memory_bytes:
         return None
     if run.device_bytes is None:
-        return Finding(
-            check="containers", status="yellow", found=UNKNOWN, remedy="fix the device check first"
-        )
+        return yellow("containers", UNKNOWN)
     need = COORDINATOR_BYTES + sum(run.container_bytes)
     fits = max(0, int((facts.memory_bytes - COORDINATOR_BYTES) / (sum(run.container_bytes) / run.devices)))
     found = (
@@ -58,7 +55,5 @@ def containers(facts: Docker, run: Footprint) -> Finding | None:
     )
     if need > facts.memory_bytes:
         remedy = f"use at most {fits} devices, or use several machines"
-        return Finding(
-            check="containers", status="red", found=found, remedy=remedy, stops=("compose",), fits=fits
-        )
-    return Finding(check="containers", status="green", found=found, fits=fits)
+        return red("containers", found, remedy, ("compose",), fits)
+    return green("containers", found, fits)

@@ -1,9 +1,13 @@
-"""Runs all checks of a machine for one experiment, and lists what stops each launcher."""
+"""Runs all checks of a machine for one experiment, and shows what stops each launcher."""
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+
+from rich.console import RenderableType
+from rich.table import Table
+from rich.text import Text
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.describe import packet_error_tables
@@ -17,7 +21,7 @@ from coordinator.network.network import lay_out
 from coordinator.results.models import Frozen
 from hearsay.doctor import capacity, clusters, containers, software
 from hearsay.doctor.facts import Facts
-from hearsay.doctor.finding import Finding
+from hearsay.doctor.finding import Finding, green
 from hearsay.doctor.gpu_runs import check_gpus
 from hearsay.doctor.launchers import INSTALLED, NAMES, ON_THIS_MACHINE, Launcher
 from hearsay.doctor.probe import ask_with_survey, probe, read_survey
@@ -41,18 +45,13 @@ class Diagnosis(Frozen):
 
     With --gpus: whether no check is red.
     """
-    devices_fit: int | None
+    devices_fit: int | None = None
     """Number of such devices that fit on this machine; None if unknown."""
-    fits_by: str
+    fits_by: str = ""
     """The check that limits this number."""
     launchers: dict[Launcher, tuple[str, ...]]
     """Names of the red checks that stop each launcher."""
     findings: tuple[Finding, ...]
-
-
-def experiment_of(file: Path | None, overrides: Iterable[str]) -> Experiment:
-    """Load an experiment file, or without one the quickstart's settings; raises BadInput."""
-    return load(file or QUICKSTART, tuple(overrides))
 
 
 def examine(
@@ -85,7 +84,7 @@ def examine(
     findings = {one.check: one for one in local.findings}
     findings |= {one.check: one for one in diagnosis.findings if local.starts and set(one.stops) - {"local"}}
     found = f"{reason}, so hearsay run puts the devices into workers"
-    findings["workers"] = Finding(check="workers", status="green", found=found)
+    findings["workers"] = green("workers", found)
     launchers = diagnosis.launchers | {"local": local.launchers["local"]}
     return local.model_copy(update={"launchers": launchers, "findings": tuple(findings.values())})
 
@@ -107,27 +106,23 @@ def examine_gpus(interrupt: Interrupt) -> Diagnosis:
     if survey:
         seen = tried(quickstart, seen, survey, interrupt)
     findings = tuple(check_gpus(seen, survey, fault, interrupt))
-    return Diagnosis(
-        experiment="gpus",
-        devices=2,
-        starts=all(finding.status != "red" for finding in findings),
-        devices_fit=None,
-        fits_by="",
-        launchers={},
-        findings=findings,
-    )
+    starts = all(finding.status != "red" for finding in findings)
+    return Diagnosis(experiment="gpus", devices=2, starts=starts, launchers={}, findings=findings)
 
 
 def diagnose(experiment: Experiment, facts: Facts, run: Footprint, launcher: Launcher = "local") -> Diagnosis:
     """Run all checks on the facts about a machine, or about the cluster of a launcher."""
     is_here = launcher in ON_THIS_MACHINE
-    found = _findings(experiment, facts, run) if is_here else _on_cluster(experiment, facts, run, launcher)
-    findings = tuple(found)
+    findings = list(_of_software(experiment, facts)) if is_here or launcher in INSTALLED else []
+    if is_here:
+        findings += _of_machine(experiment, facts, run)
+    else:
+        findings.append(clusters.nodes(launcher, facts.cluster, experiment, run, facts.survey))
     launchers = {
         one: tuple(f.check for f in findings if f.status == "red" and one in f.stops)
         for one in (ON_THIS_MACHINE if is_here else (launcher,))
     }
-    limits = ("memory", "descriptors", "processes", "ports", "nodes")
+    limits = ("memory", "descriptors", "processes", "nodes")
     fits = {f.check: f.fits for f in findings if f.check in limits and f.fits is not None}
     tightest = min(fits, key=lambda check: fits[check]) if fits.keys() & {"memory", "nodes"} else ""
     return Diagnosis(
@@ -137,23 +132,25 @@ def diagnose(experiment: Experiment, facts: Facts, run: Footprint, launcher: Lau
         devices_fit=fits.get(tightest),
         fits_by=tightest,
         launchers=launchers,
-        findings=findings,
+        findings=tuple(findings),
     )
 
 
-def _findings(experiment: Experiment, facts: Facts, run: Footprint) -> Iterator[Finding]:
-    machine, survey = facts.machine, facts.survey
-    yield software.python(facts.software)
+def _of_software(experiment: Experiment, facts: Facts) -> Iterator[Finding]:
     yield software.packages(facts.software, experiment)
-    yield software.device(survey, facts.survey_fault)
+    yield software.device(facts.survey, facts.survey_fault)
     yield trial(facts.trial_fault)
+    yield software.data(experiment, facts.survey, facts.data_folder)
+
+
+def _of_machine(experiment: Experiment, facts: Facts, run: Footprint) -> Iterator[Finding]:
+    machine, survey = facts.machine, facts.survey
     yield capacity.system(machine)
-    yield software.data(experiment, survey, facts.data_folder)
     yield capacity.memory(machine, _on_gpus(experiment, facts) or run)
     yield capacity.cores(machine, experiment)
     yield capacity.processes(machine, run)
     yield capacity.descriptors(machine, run)
-    yield capacity.ports(machine, experiment)
+    yield capacity.ports(machine)
     yield capacity.disk(facts.run_folder, run)
     yield capacity.shared_memory(machine, len(facts.graphics.gpus))
     yield software.gpus(experiment, survey, facts.graphics)
@@ -172,13 +169,24 @@ def _on_gpus(experiment: Experiment, facts: Facts) -> Footprint | None:
     return None
 
 
-def _on_cluster(
-    experiment: Experiment, facts: Facts, run: Footprint, launcher: Launcher
-) -> Iterator[Finding]:
-    if launcher in INSTALLED:
-        yield software.python(facts.software)
-        yield software.packages(facts.software, experiment)
-        yield software.device(facts.survey, facts.survey_fault)
-        yield trial(facts.trial_fault)
-        yield software.data(experiment, facts.survey, facts.data_folder)
-    yield clusters.nodes(launcher, facts.cluster, experiment, run, facts.survey)
+def diagnosis_tables(diagnosis: Diagnosis) -> list[RenderableType]:
+    """Return the table of launchers, how many devices fit, and the table of checks."""
+    title = f"{diagnosis.experiment}, {diagnosis.devices} devices" if diagnosis.launchers else None
+    checks = Table(title=title, title_justify="left")
+    for name in ("check", "status", "result", "remedy"):
+        checks.add_column(name, no_wrap=name in ("check", "status"), overflow="fold")
+    for finding in diagnosis.findings:
+        checks.add_row(
+            finding.check, Text(finding.status, finding.status), Text(finding.found), Text(finding.remedy)
+        )
+    if not diagnosis.launchers:
+        return [checks]
+    launchers = Table(show_header=False, title="launchers", title_justify="left")
+    for launcher, misses in diagnosis.launchers.items():
+        word = Text(f"blocked by: {', '.join(misses)}", "red") if misses else Text("ready", "green")
+        launchers.add_row(NAMES[launcher], word)
+    if diagnosis.devices_fit is None:
+        return [launchers, checks]
+    where = "the cluster" if diagnosis.fits_by == "nodes" else "this machine"
+    fit = f"up to {diagnosis.devices_fit} such devices fit on {where}, limited by {diagnosis.fits_by}"
+    return [launchers, Text(fit), checks]

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Literal
 
 from coordinator.launch.resources.gpus import Seen
 from protocol.wire.node_calls import Survey
@@ -22,26 +21,19 @@ class Folder:
 
 @dataclass(frozen=True)
 class Machine:
-    """The resources of the host that this process may use."""
+    """The resources that this process may use, within the limits of its container."""
 
     memory_bytes: int
     """Memory that is still available."""
-    memory_by: Literal["the machine", "its cgroup"]
-    """Where this limit comes from: `the machine` or `its cgroup`."""
     cores: float
-    cores_by: str
     threads: int | None
     """Threads that may still be started; None: no limit."""
-    descriptors: int | None
-    """Hard limit of open files in a process; None: no limit."""
+    descriptors: int
+    """Files that a process may open."""
     shm_bytes: int
     """Size of /dev/shm; 0: it does not exist."""
-    fork_server: bool
-    """Whether processes can be forked from a server."""
     loopback: bool
     """Whether a process can listen on the loopback address."""
-    num_ports: int
-    """Number of ephemeral ports, from which the system chooses."""
     busy_ports: tuple[int, ...]
     """Default ports of launchers that are in use."""
     shares_memory: bool = True
@@ -63,11 +55,8 @@ class Package:
 
 @dataclass(frozen=True)
 class Software:
-    """The interpreter and what is installed for it."""
+    """What is installed for this interpreter."""
 
-    python: str
-    python_wanted: str
-    python_suits: bool
     packages: tuple[Package, ...]
     torchrun: str
     """Path of torchrun; empty: not found."""

@@ -8,6 +8,7 @@ from hearsay.doctor.launchers import Launcher
 
 Status: TypeAlias = Literal["green", "yellow", "red"]
 MIB, GIB = 2**20, 2**30
+UNKNOWN = "unknown, since no device process could be started"
 
 
 class Finding(Frozen):
@@ -20,6 +21,25 @@ class Finding(Frozen):
     stops: tuple[Launcher, ...] = ()
     fits: int | None = None
     """Number of devices that fit, if this check limits it."""
+
+
+def green(check: str, found: str, fits: int | None = None) -> Finding:
+    """Return the finding of a check that has passed."""
+    return Finding(check=check, status="green", found=found, fits=fits)
+
+
+def yellow(
+    check: str, found: str, remedy: str = "fix the device check first", fits: int | None = None
+) -> Finding:
+    """Return a doubt; by default it is that no device has answered."""
+    return Finding(check=check, status="yellow", found=found, remedy=remedy, fits=fits)
+
+
+def red(
+    check: str, found: str, remedy: str, stops: tuple[Launcher, ...] = (), fits: int | None = None
+) -> Finding:
+    """Return an obstacle, with the launchers that it stops."""
+    return Finding(check=check, status="red", found=found, remedy=remedy, stops=stops, fits=fits)
 
 
 def size(num_bytes: float) -> str:

@@ -15,7 +15,7 @@ from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.results.folder.machine import describe_machine, describe_versions
 from coordinator.results.log.event_log import read_events
 from hearsay.doctor import software
-from hearsay.doctor.finding import Finding
+from hearsay.doctor.finding import Finding, green, red, yellow
 from hearsay.doctor.trial import run_once
 from protocol.arrays import Float32s
 from protocol.errors import RunError
@@ -72,23 +72,21 @@ def check_gpus(seen: Seen, survey: Survey | None, fault: str, interrupt: Interru
             1, f"CUDA {survey.torch_cuda or 'none'}, NCCL {survey.torch_nccl or 'none'}, driver {seen.driver}"
         )
     versions += [f"{name}={value}" for name, value in os.environ.items() if name.startswith("NCCL_")]
-    yield Finding(check="versions", status="green", found="; ".join(versions))
+    yield green("versions", "; ".join(versions))
     if not seen.gpus:
         remedy = "install or load the NVIDIA driver"
         remedy += ", and install a build of torch with CUDA" if survey and not survey.torch_cuda else ""
-        yield Finding(check="gpus", status="red", found=f"none ({seen.why})", remedy=remedy)
+        yield red("gpus", f"none ({seen.why})", remedy)
     elif survey is None:
         yield software.device(survey, fault)
     elif survey.why_no_gpus:
         found, _, remedy = survey.why_no_gpus.rpartition("; ")
-        yield Finding(check="gpus", status="red", found=found, remedy=remedy)
+        yield red("gpus", found, remedy)
     else:
         try:
             yield from _compare_runs(seen.gpus, interrupt)
         except RunError as error:
-            yield Finding(
-                check="cpu", status="red", found=str(error), remedy="run hearsay doctor without --gpus"
-            )
+            yield red("cpu", str(error), "run hearsay doctor without --gpus")
 
 
 def _compare_runs(gpus: Sequence[Gpu], interrupt: Interrupt) -> Iterator[Finding]:
@@ -100,17 +98,17 @@ def _compare_runs(gpus: Sequence[Gpu], interrupt: Interrupt) -> Iterator[Finding
             parameters, round_wall_s = _train(run, interrupt)
             other = _train(run, interrupt)[0] if expected is None else expected
         except RunError as error:
-            return Finding(check=check, status="red", found=f"{what}: {error}", remedy=remedy)
+            return red(check, f"{what}: {error}", remedy)
         distance = float(np.abs(parameters - other).max())
         whose, allowed = ("a second run's", 0) if expected is None else ("the CPU's", TOLERANCE)
         found = f"{what}: {duration(round_wall_s)} per round; "
         found += f"parameters differ from {whose} by {distance:.1g}, of {allowed:g} allowed"
         if distance <= allowed:
-            return Finding(check=check, status="green", found=found)
-        return Finding(check=check, status="red", found=found, remedy=remedy)
+            return green(check, found)
+        return red(check, found, remedy)
 
     on_cpu, round_wall_s = _train(GpuCheck(), interrupt)
-    yield Finding(check="cpu", status="green", found=f"{duration(round_wall_s)} per round")
+    yield green("cpu", f"{duration(round_wall_s)} per round")
     working: dict[int, GpuCheck] = {}
     for gpu in gpus:
         run = GpuCheck((gpu.index,), "memory" if gpu.is_exclusive else "zmq")  # with memory, in one process
@@ -121,7 +119,7 @@ def _compare_runs(gpus: Sequence[Gpu], interrupt: Interrupt) -> Iterator[Finding
         run = replace(working[min(working)], model='{ kind = "cnn" }')
         yield compare("cnn", f"GPU {min(working)}", run, CNN_REMEDY, None)
     if len(working) < 2:
-        yield Finding(check="nccl", status="yellow", found="not run", remedy="it needs two GPUs that work")
+        yield yellow("nccl", "not run", "it needs two GPUs that work")
         return
     run = GpuCheck(tuple(working), "nccl", len(working))
     if run.devices > 2:

@@ -5,9 +5,7 @@ Limits are read from the kernel. Other programs run in parallel, among them a de
 """
 
 import json
-import multiprocessing
 import os
-import platform
 import re
 import resource
 import shutil
@@ -15,16 +13,16 @@ import socket
 import sys
 from collections.abc import Mapping
 from dataclasses import replace
-from importlib.metadata import PackageNotFoundError, metadata, requires, version
+from importlib.metadata import PackageNotFoundError, requires, version
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from packaging.requirements import Requirement
-from packaging.specifiers import SpecifierSet
 from pydantic import ValidationError
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources.gpus import QUERY, parse_gpus, tried
+from coordinator.launch.resources.host_share import usable_cores
 from coordinator.launch.resources.programs import Answer, Command, Commands
 from hearsay.doctor import clusters
 from hearsay.doctor.facts import Cluster, Docker, Facts, Folder, Machine, Package, Software
@@ -34,14 +32,17 @@ from protocol.errors import EXIT_BAD_INPUT, BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import dump
 from protocol.host import cgroup
-from protocol.host.system import available_memory_bytes, can_share_memory, num_cores, received_bytes
+from protocol.host.system import (
+    can_share_memory,
+    raise_descriptor_limit,
+    received_bytes,
+)
 from protocol.wire.node_calls import Survey
 
 COMMAND_WALL_S = 5.0
 SURVEY_WALL_S = 30.0
 COMPOSE_PORT, TORCHRUN_PORT = 5555, 29500
 """Default ports of a coordinator for containers, and of torchrun for its ranks."""
-DEFAULT_PORT_RANGE = ["32768", "60999"]
 COMMANDS = {
     "engine": Command(("docker", "info", "--format", "{{json .}}"), COMMAND_WALL_S),
     "compose": Command(("docker", "compose", "version", "--short"), COMMAND_WALL_S),
@@ -56,7 +57,6 @@ def probe(
 
     Raises BadInput for an experiment that every machine would refuse, Interrupted after a signal.
     """
-    software = probe_software()
     cluster = {"cluster": clusters.COMMANDS[launcher]} if launcher in clusters.COMMANDS else {}
     answers = ask_with_survey(experiment, COMMANDS | cluster, interrupt)
     survey, fault = read_survey(answers)
@@ -64,8 +64,8 @@ def probe(
     if survey and experiment.may_use_gpus:
         seen = tried(experiment, seen, survey, interrupt)
     return Facts(
-        machine=probe_machine(Path("/")),
-        software=software,
+        machine=probe_machine(),
+        software=probe_software(),
         run_folder=probe_run_folder(out),
         data_folder=probe_folder(Path(survey.data_folder)) if survey and survey.data_folder else None,
         docker=read_docker(answers),
@@ -106,27 +106,19 @@ def read_survey(answers: Mapping[str, Answer]) -> tuple[Survey | None, str]:
         return None, "python -m node has another version"
 
 
-def probe_machine(root: Path) -> Machine:
-    """Read resources and limits from the kernel; root: the root of the file system."""
-    available = available_memory_bytes()
-    left, quota = cgroup.memory_left_bytes(root), cgroup.cores(root)
-    cores = float(num_cores())
-    _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+def probe_machine() -> Machine:
+    """Return the resources and limits, as a run reads them."""
     processes, _ = resource.getrlimit(resource.RLIMIT_NPROC)
     limited = processes != resource.RLIM_INFINITY and os.geteuid() != 0  # no limit for root
-    threads = [n for n in (cgroup.threads_left(root), processes if limited else None) if n is not None]
-    shm = root / "dev/shm"
+    threads = [n for n in (cgroup.threads_left(Path("/")), processes if limited else None) if n is not None]
+    shm = Path("/dev/shm")  # noqa: S108
     return Machine(
-        memory_bytes=available if left is None else min(available, left),
-        memory_by="the machine" if left is None or left > available else "its cgroup",
-        cores=cores if quota is None else min(cores, quota),
-        cores_by="the machine" if quota is None or quota > cores else "its cgroup",
+        memory_bytes=cgroup.free_memory_bytes(),
+        cores=usable_cores(),
         threads=min(threads, default=None),
-        descriptors=None if descriptors == resource.RLIM_INFINITY else descriptors,
+        descriptors=raise_descriptor_limit(),
         shm_bytes=shutil.disk_usage(shm).total if shm.is_dir() else 0,
-        fork_server="forkserver" in multiprocessing.get_all_start_methods(),
         loopback=_is_free("127.0.0.1", 0),
-        num_ports=_num_ports(root),
         busy_ports=tuple(port for port in (COMPOSE_PORT, TORCHRUN_PORT) if not _is_free("", port)),
         shares_memory=can_share_memory(),
         has_tcp_statistics=_has_tcp_statistics(),
@@ -150,12 +142,8 @@ def probe_run_folder(out: Path | None) -> Folder:
 
 def probe_software() -> Software:
     """Compare the installed packages with the requirements in pyproject.toml."""
-    python, wanted = platform.python_version(), metadata("hearsay")["Requires-Python"]
     beside = Path(sys.executable).with_name("torchrun")
     return Software(
-        python=python,
-        python_wanted=wanted,
-        python_suits=SpecifierSet(wanted).contains(python, prereleases=True),
         packages=tuple(
             _package(requirement, extra)
             for requirement in map(Requirement, requires("hearsay") or ())
@@ -190,15 +178,6 @@ def read_docker(answers: Mapping[str, Answer]) -> Docker:
 def _has_tcp_statistics() -> bool:
     with socket.socket() as stream:
         return received_bytes(stream) is not None
-
-
-def _num_ports(root: Path) -> int:
-    """Return the number of ephemeral ports, from which the system chooses."""
-    try:
-        ends = (root / "proc/sys/net/ipv4/ip_local_port_range").read_text(encoding="ascii").split()
-    except OSError:  # missing in some sandboxes
-        ends = DEFAULT_PORT_RANGE
-    return int(ends[1]) - int(ends[0]) + 1
 
 
 def _is_free(host: str, port: int) -> bool:

@@ -1,11 +1,12 @@
-"""Checks of software: Python, packages, a device process, data, GPUs, torchrun."""
+"""Checks of software: packages, a device process, data, GPUs, torchrun."""
 
 from math import inf
+from platform import python_version
 
 from coordinator.launch.resources.gpus import Seen
 from coordinator.launch.resources.placement import Placement, candidates, capacity, place_run
 from hearsay.doctor.facts import Folder, Package, Software
-from hearsay.doctor.finding import Finding, size
+from hearsay.doctor.finding import Finding, green, red, size, yellow
 from hearsay.doctor.launchers import INSTALLED
 from protocol.components.loader import short
 from protocol.errors import BadInput
@@ -19,15 +20,6 @@ DISK_BYTES_PER_DOWNLOADED_BYTE = 2
 """Disk space per byte to download: for the archive and for its unpacked files."""
 
 
-def python(software: Software) -> Finding:
-    """Compare the version of Python with pyproject.toml."""
-    found = f"{software.python}, {software.python_wanted} needed"
-    if not software.python_suits:
-        remedy = "create the virtual environment with a newer Python"
-        return Finding(check="python", status="red", found=found, remedy=remedy, stops=INSTALLED)
-    return Finding(check="python", status="green", found=found)
-
-
 def packages(software: Software, experiment: Experiment) -> Finding:
     """Compare packages with pyproject.toml; those of other extras only if the experiment needs them."""
     extras = {"", "node", *experiment.log.sinks}
@@ -36,28 +28,18 @@ def packages(software: Software, experiment: Experiment) -> Finding:
     wanted = [package for package in software.packages if package.extra in extras]
     bad = [package for package in wanted if not package.suits]
     if not bad:
-        return Finding(
-            check="packages", status="green", found=f"all {len(wanted)} installed in supported versions"
-        )
+        return green("packages", f"all {len(wanted)} in supported versions, for Python {python_version()}")
     missing = sorted({package.extra for package in bad} - {""})
-    return Finding(
-        check="packages",
-        status="red",
-        found=", ".join(map(_what_is_wrong, bad)),
-        remedy=install_command(*missing),
-        stops=INSTALLED,
-    )
+    return red("packages", ", ".join(map(_what_is_wrong, bad)), install_command(*missing), INSTALLED)
 
 
 def device(survey: Survey | None, fault: str) -> Finding:
     """Check that a device process starts and answers."""
     if survey is None:
         remedy = "fix the packages check first; for details run python -P -m node --survey FILE"
-        return Finding(
-            check="device", status="red", found=f"no response: {fault}", remedy=remedy, stops=INSTALLED
-        )
+        return red("device", f"no response: {fault}", remedy, INSTALLED)
     found = f"torch {survey.torch}, {survey.num_parameters:,} parameters"
-    return Finding(check="device", status="green", found=found)
+    return green("device", found)
 
 
 def data(experiment: Experiment, survey: Survey | None, folder: Folder | None) -> Finding:
@@ -68,30 +50,21 @@ def data(experiment: Experiment, survey: Survey | None, folder: Folder | None) -
         if survey is not None and not source:
             source = f"{sum(survey.num_samples):,} training samples, {survey.num_test:,} for testing"
         name = short(name) if is_custom(name) else experiment.data.file or name
-        return Finding(check="data", status="green", found=f"{name}: {source or 'unknown'}")
+        return green("data", f"{name}: {source or 'unknown'}")
     if survey is None or folder is None:
-        return Finding(
-            check="data", status="yellow", found=f"{name}: unknown", remedy="fix the device check first"
-        )
+        return yellow("data", f"{name}: unknown")
     if survey.data_fault:
         remedy = "remove that file; python -P -m node --fetch FILE downloads it again"
-        return Finding(check="data", status="red", found=survey.data_fault, remedy=remedy, stops=INSTALLED)
+        return red("data", survey.data_fault, remedy, INSTALLED)
     if not survey.data_missing:
-        return Finding(
-            check="data", status="green", found=f"{name}: {survey.data_found}, in {survey.data_folder}"
-        )
+        return green("data", f"{name}: {survey.data_found}, in {survey.data_folder}")
     found = f"{name}: not in {folder.path}; to be downloaded: {', '.join(survey.data_missing)}"
     need = DISK_BYTES_PER_DOWNLOADED_BYTE * survey.data_bytes
     if not folder.writable or folder.free_bytes < need:
-        return Finding(
-            check="data",
-            status="red",
-            found=found,
-            remedy=f"set HEARSAY_DATA to a folder with the files, or with {size(need)} of free space",
-            stops=INSTALLED,
-        )
+        remedy = f"set HEARSAY_DATA to a folder with the files, or with {size(need)} of free space"
+        return red("data", found, remedy, INSTALLED)
     remedy = "python -P -m node --fetch FILE downloads it now; or copy the files there (`hearsay docs data`)"
-    return Finding(check="data", status="yellow", found=found, remedy=remedy)
+    return yellow("data", found, remedy)
 
 
 def placement(experiment: Experiment, survey: Survey | None, seen: Seen) -> Placement | None:
@@ -109,17 +82,17 @@ def gpus(experiment: Experiment, survey: Survey | None, seen: Seen) -> Finding:
         placed = placement(experiment, survey, seen)
     except BadInput as refusal:
         found, _, remedy = str(refusal).rpartition("; ")
-        return Finding(check="gpus", status="red", found=found, remedy=remedy, stops=("local",))
+        return red("gpus", found, remedy, ("local",))
     if seen.broken:
         remedy = "load or update the NVIDIA driver; without it devices compute on the CPU"
-        return Finding(check="gpus", status="yellow", found=seen.why, remedy=remedy)
+        return yellow("gpus", seen.why, remedy)
     if not seen.gpus:
-        return Finding(check="gpus", status="green", found=f"none ({seen.why}): devices compute on the CPU")
+        return green("gpus", f"none ({seen.why}): devices compute on the CPU")
     chosen = candidates(experiment, seen)
     names = ", ".join(f"{gpu.name} ({size(gpu.free_bytes)} free)" for gpu in chosen)
     found = f"driver {seen.driver}: {names}"
     if survey is None:
-        return Finding(check="gpus", status="yellow", found=found, remedy="fix the device check first")
+        return yellow("gpus", found)
     sized = with_worker_size(experiment, placed.worker_size) if placed and placed.uses_gpus else experiment
     room = capacity(sized, chosen, survey, inf)
     fits = room.size * sum(room.need.fits(gpu) for gpu in room.devices)
@@ -132,18 +105,16 @@ def gpus(experiment: Experiment, survey: Survey | None, seen: Seen) -> Finding:
     elif placed and placed.warnings:
         remedy = placed.warnings[0]
     else:
-        return Finding(check="gpus", status="green", found=found, fits=fits)
-    return Finding(check="gpus", status="yellow", found=found, remedy=remedy, fits=fits)
+        return green("gpus", found, fits)
+    return yellow("gpus", found, remedy, fits)
 
 
 def torchrun(software: Software) -> Finding:
     """Check that torchrun, which comes with torch, is in PATH."""
     if not software.torchrun:
         remedy = f"{install_command('node')}, and add its scripts to PATH"
-        return Finding(
-            check="torchrun", status="red", found="not in PATH", remedy=remedy, stops=("torchrun",)
-        )
-    return Finding(check="torchrun", status="green", found=software.torchrun)
+        return red("torchrun", "not in PATH", remedy, ("torchrun",))
+    return green("torchrun", software.torchrun)
 
 
 def _what_is_wrong(package: Package) -> str:

@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources.programs import Command, Commands
-from hearsay.doctor.finding import Finding
+from hearsay.doctor.finding import Finding, green, red, yellow
 from hearsay.doctor.launchers import INSTALLED
 from protocol.experiment.experiment import Experiment
 
@@ -60,11 +60,11 @@ def run_once(settings: str, folder: Path, interrupt: Interrupt, wall_s: float, *
 def trial(fault: str | None) -> Finding:
     """Judge the trial run; None: there was none."""
     if fault is None:
-        return Finding(check="trial", status="yellow", found="not run", remedy="fix the device check first")
+        return yellow("trial", "not run")
     if fault:
         remedy = "fix other red checks first; `hearsay run` keeps the output of devices in its run folder"
-        return Finding(check="trial", status="red", found=fault, remedy=remedy, stops=INSTALLED)
-    return Finding(check="trial", status="green", found="two devices trained and exchanged parameters")
+        return red("trial", fault, remedy, INSTALLED)
+    return green("trial", "two devices trained and exchanged parameters")
 
 
 def _last_lines(out: Path) -> list[str]:

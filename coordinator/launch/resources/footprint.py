@@ -8,13 +8,7 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from coordinator.launch.resources.workers import (
-    COORDINATOR_DESCRIPTORS,
-    DESCRIPTORS_ALONE,
-    WORKER_DESCRIPTORS,
-    on_this_host,
-    worker_descriptors,
-)
+from coordinator.launch.resources.workers import most_descriptors, on_this_host
 from coordinator.network.changing import Rounds
 from coordinator.network.custom_components import custom_components_of
 from coordinator.network.graphs import DeviceGraph
@@ -62,11 +56,6 @@ BUCKETS = 10
 """Buffers of a device in units of `transport.bucket_bytes`, those mapped from neighbours included."""
 
 # Counted in the same runs. A process that sends frames without copying them has two ZeroMQ contexts.
-DESCRIPTORS_PER_DEVICE = 4
-"""File descriptors of the coordinator for each device's process and two connections."""
-DEVICE_DESCRIPTORS, DESCRIPTORS_PER_NEIGHBOUR = 42, 3
-"""File descriptors of a device: at the start, and for each neighbour's two connections. Buffers in shared
-memory are left out: a device opens them only while half of its descriptors are free."""
 DEVICE_THREADS = 7
 """Threads of a device's process with one torch thread: its main thread and those of ZeroMQ."""
 REPORT_BYTES, LINK_REPORT_BYTES = 700, 300
@@ -89,11 +78,7 @@ class Footprint:
     """Processes that host the devices."""
     threads_per_process: int
     descriptors: int
-    """Open files at the start, in the process whose open files grow with the number of devices."""
-    descriptors_per_device: float
-    """Open files that each device adds to that process."""
-    neighbour_descriptors: int
-    """Open files of the device with the most neighbours, or of the worker with the most links."""
+    """Open files of the process that has the most."""
     shared_bytes: int
     """Memory that does not grow with the number of devices."""
     forked_bytes: int
@@ -141,8 +126,6 @@ def footprint(experiment: Experiment, survey: Sizes | None, *, on_gpus: bool = F
     experiment = with_method(experiment, survey.method if isinstance(survey, Survey) else None)
     experiment = on_this_host(experiment)
     degrees, size = _degrees(experiment), worker_size(experiment)
-    links, is_single = sum(degrees), size == experiment.devices > 1
-    most_descriptors = DEVICE_DESCRIPTORS + DESCRIPTORS_PER_NEIGHBOUR * max(degrees)
     threads = DEVICE_THREADS + experiment.runtime.torch_threads - 1
     frozen_bytes = survey.frozen_bytes if survey else 0
     frozen_bytes += TRANSFORMERS_BYTES * bool(experiment.pretrained_network)  # also once on a host
@@ -151,9 +134,7 @@ def footprint(experiment: Experiment, survey: Sizes | None, *, on_gpus: bool = F
         devices=experiment.devices,
         num_processes=num_workers(experiment),
         threads_per_process=threads,
-        descriptors=WORKER_DESCRIPTORS if is_single else COORDINATOR_DESCRIPTORS,
-        descriptors_per_device=DESCRIPTORS_ALONE if is_single else DESCRIPTORS_PER_DEVICE,
-        neighbour_descriptors=worker_descriptors(experiment) if size > 1 else most_descriptors,
+        descriptors=most_descriptors(experiment),
         worker_size=size,
         worker_bytes=_process_bytes(experiment, survey, max(survey.num_samples))
         if survey and size > 1
@@ -164,7 +145,7 @@ def footprint(experiment: Experiment, survey: Sizes | None, *, on_gpus: bool = F
         cuda_bytes=(CUDA_BUILD_BYTES + CUDA_HOST_BYTES) * experiment.resources.requests_gpus,
         device_bytes=_device_bytes(experiment, survey, degrees, size, on_gpus=on_gpus) if survey else None,
         peak_bytes=device_peak_bytes(experiment, survey, degrees) if survey else 0,
-        disk_bytes=_disk_bytes(experiment, survey, links) if isinstance(survey, Survey) else None,
+        disk_bytes=_disk_bytes(experiment, survey, sum(degrees)) if isinstance(survey, Survey) else None,
     )
 
 

@@ -155,7 +155,6 @@ class Taken:
 
     memory_bytes: int
     coordinator_descriptors: int
-    device_descriptors: int
     device_threads: int
 
 
@@ -173,7 +172,6 @@ def taken(run):
     seen = Taken(
         memory_bytes=sum(process.memory_full_info().pss for process in processes),
         coordinator_descriptors=psutil.Process(run.process.pid).num_fds(),
-        device_descriptors=max(num_descriptors(pid) for pid in devices),
         device_threads=max(psutil.Process(pid).num_threads() for pid in devices),
     )
     run.process.terminate()
@@ -212,8 +210,7 @@ def test_estimate_against_real_runs(small, hearsay):
     theirs = [taken(run) for run in runs]
     for run, seen in zip(ours, theirs, strict=True):
         assert seen.memory_bytes / 2 < run.memory_bytes < seen.memory_bytes * 2
-        assert seen.coordinator_descriptors <= run.descriptors + run.devices * run.descriptors_per_device
-        assert seen.device_descriptors <= run.neighbour_descriptors < 2 * seen.device_descriptors
+        assert seen.coordinator_descriptors <= run.descriptors
         assert seen.device_threads <= run.threads_per_process <= 2 * seen.device_threads
     more = ours[1].memory_bytes - ours[0].memory_bytes
     seen_more = theirs[1].memory_bytes - theirs[0].memory_bytes

@@ -11,18 +11,17 @@ from coordinator.launch.resources.footprint import COORDINATOR_BYTES, STANDALONE
 from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.resources.placement import need_of
 from coordinator.launch.resources.programs import Answer
-from hearsay.cli.doctor import diagnosis_tables
 from hearsay.doctor import capacity, clusters, containers, software
-from hearsay.doctor.doctor import diagnose, examine, experiment_of
+from hearsay.doctor.doctor import diagnose, diagnosis_tables, examine
 from hearsay.doctor.facts import Docker, Facts, Folder, Machine, Package, Software
 from hearsay.doctor.finding import size
 from hearsay.doctor.launchers import ON_THIS_MACHINE
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.toml_file import load
 from protocol.host.extras import install_command
 from protocol.wire.node_calls import Survey
 from tests.support import ROOT
+from tests.support.cli import invoke
 
 MIB, GIB = 2**20, 2**30
 HERE = ("local", "torchrun")
@@ -30,15 +29,11 @@ INSTALLED = (*HERE, "slurm", "ray")
 
 MACHINE = Machine(
     memory_bytes=8 * GIB,
-    memory_by="the machine",
     cores=4.0,
-    cores_by="the machine",
     threads=None,
     descriptors=4096,
     shm_bytes=64 * MIB,
-    fork_server=True,
     loopback=True,
-    num_ports=28_232,
     busy_ports=(),
 )
 # Ten devices of 10 MiB in processes of 20 MiB each, and 200 MiB shared.
@@ -47,8 +42,6 @@ RUN = Footprint(
     num_processes=10,
     threads_per_process=5,
     descriptors=64,
-    descriptors_per_device=4,
-    neighbour_descriptors=100,
     shared_bytes=200 * MIB,
     forked_bytes=20 * MIB,
     device_bytes=(10 * MIB,) * 10,
@@ -67,9 +60,6 @@ SURVEY = Survey(
 )
 FOLDER = Folder(Path("/runs/new"), Path("/runs"), free_bytes=GIB, writable=True)
 SOFTWARE = Software(
-    python="3.11.7",
-    python_wanted=">=3.11",
-    python_suits=True,
     packages=(
         Package("numpy", ">=2.0", "2.4.6"),
         Package("torch", ">=2.6", "2.13.0", "node"),
@@ -104,14 +94,16 @@ def of(finding):
 def test_memory_check(there, verdict):
     finding = capacity.memory(replace(MACHINE, memory_bytes=there), RUN)
     assert of(finding) == verdict
-    assert "need about 500 MiB, 200 MiB of it shared; the machine has" in finding.found
+    assert "need about 500 MiB, 200 MiB of it shared; " in finding.found
 
 
 def test_memory_remedy():
-    tight = replace(MACHINE, memory_bytes=360 * MIB, memory_by="its cgroup")
-    assert capacity.memory(tight, RUN).remedy == "give the container more memory, or use at most 5 devices"
-    nothing = replace(MACHINE, memory_bytes=MIB)
-    assert capacity.memory(nothing, RUN).remedy == "close other programs"
+    more = "close other programs or raise the container's limit"
+    assert (
+        capacity.memory(replace(MACHINE, memory_bytes=360 * MIB), RUN).remedy
+        == f"{more}, or use at most 5 devices"
+    )
+    assert capacity.memory(replace(MACHINE, memory_bytes=MIB), RUN).remedy == more
 
 
 def test_checks_without_device_survey():
@@ -141,18 +133,10 @@ def test_cores_check(settings, status):
     assert of(finding) == (status, (), None)
 
 
-# 64 file descriptors, and 4 for each of ten devices.
-@pytest.mark.parametrize(
-    ("run", "limit", "verdict"),
-    [
-        (RUN, 104, ("green", (), 10)),
-        (RUN, 103, ("red", HERE, 9)),
-        (RUN, None, ("green", (), None)),
-        (replace(RUN, neighbour_descriptors=105), 104, ("red", HERE, 10)),
-    ],
-)
-def test_descriptors_check(run, limit, verdict):
-    assert of(capacity.descriptors(replace(MACHINE, descriptors=limit), run)) == verdict
+@pytest.mark.parametrize(("limit", "verdict"), [(64, ("green", (), 10)), (63, ("red", HERE, 9))])
+def test_descriptors_check(limit, verdict):
+    """The coordinator has 24 file descriptors, and 4 for each of ten devices."""
+    assert of(capacity.descriptors(replace(MACHINE, descriptors=limit), RUN)) == verdict
 
 
 # 32 other threads, and 5 in each of ten processes.
@@ -162,11 +146,6 @@ def test_descriptors_check(run, limit, verdict):
 )
 def test_threads_check(threads, verdict):
     assert of(capacity.processes(replace(MACHINE, threads=threads), RUN)) == verdict
-
-
-def test_missing_fork_server():
-    finding = capacity.processes(replace(MACHINE, fork_server=False), RUN)
-    assert of(finding) == ("red", ("local",), None)
 
 
 @pytest.mark.parametrize(
@@ -194,25 +173,15 @@ def test_disk_check(free_bytes, writable, verdict):
 
 
 @pytest.mark.parametrize(
-    ("changes", "settings", "verdict"),
+    ("changes", "verdict"),
     [
-        ({}, {}, ("green", (), 28_231)),
-        ({"loopback": False}, {}, ("red", HERE, None)),
-        ({"num_ports": 8}, {}, ("red", HERE, 7)),
-        ({"num_ports": 9}, {}, ("green", (), 8)),
-        ({"num_ports": 8}, {"transport": {"kind": "memory"}}, ("green", (), 7)),
-        ({"busy_ports": (5555,)}, {}, ("yellow", (), 28_231)),
+        ({}, ("green", (), None)),
+        ({"loopback": False}, ("red", HERE, None)),
+        ({"busy_ports": (5555,)}, ("yellow", (), None)),
     ],
 )
-def test_ports_check(changes, settings, verdict):
-    finding = capacity.ports(replace(MACHINE, **changes), experiment(**settings))
-    assert of(finding) == verdict
-
-
-def test_python_check():
-    assert of(software.python(SOFTWARE)) == ("green", (), None)
-    old = replace(SOFTWARE, python="3.10.2", python_suits=False)
-    assert of(software.python(old)) == ("red", INSTALLED, None)
+def test_ports_check(changes, verdict):
+    assert of(capacity.ports(replace(MACHINE, **changes))) == verdict
 
 
 def test_packages_check():
@@ -470,7 +439,7 @@ def test_oldest_engines_are_documented():
 
 def test_devices_fit_by_tightest_check():
     assert (diagnosis().devices_fit, diagnosis().fits_by) == (266, "memory")  # (8192 - 200) / 30
-    tight = diagnosis(machine=replace(MACHINE, descriptors=164))
+    tight = diagnosis(machine=replace(MACHINE, descriptors=124))
     assert (tight.devices_fit, tight.fits_by) == (25, "descriptors")
 
 
@@ -478,9 +447,7 @@ def test_remedies_and_stopped_launchers():
     """A finding has a remedy unless it is green, and stops a launcher if it is red."""
     bad = diagnosis(
         machine=replace(MACHINE, memory_bytes=0, cores=0.1, descriptors=1, threads=1, busy_ports=(5555,)),
-        software=replace(
-            SOFTWARE, python_suits=False, packages=(Package("a", ">=1", "", "node", suits=False),)
-        ),
+        software=replace(SOFTWARE, packages=(Package("a", ">=1", "", "node", suits=False),)),
         run_folder=replace(FOLDER, writable=False),
         docker=Docker(),
         graphics=Seen(why="nvidia-smi: no driver", broken=True),
@@ -489,12 +456,14 @@ def test_remedies_and_stopped_launchers():
     for finding in bad.findings:
         assert bool(finding.remedy) == (finding.status != "green"), finding
         assert bool(finding.stops) == (finding.status == "red"), finding
-    assert sum(finding.status == "red" for finding in bad.findings) == 9
+    assert sum(finding.status == "red" for finding in bad.findings) == 8
 
 
-def test_default_experiment_is_quickstart():
-    assert experiment_of(None, ()) == load(ROOT / "experiments" / "quickstart.toml")
-    assert experiment_of(None, ("devices=9",)).devices == 9
+def test_default_experiment_is_quickstart(monkeypatch):
+    survey = SURVEY.model_copy(update={"num_samples": (80,) * 9})
+    monkeypatch.setattr("hearsay.doctor.doctor.probe", lambda *_: replace(FACTS, survey=survey))
+    result = json.loads(invoke("doctor", "--set", "devices=9", "--json").stdout)
+    assert (result["experiment"], result["devices"]) == ("quickstart", 9)
 
 
 def test_size_format():
@@ -520,7 +489,7 @@ def test_doctor_on_this_machine(shell, small):
     assert (result["experiment"], result["devices"]) == ("small", 4)
     assert "disk" in result["launchers"]["local"]
     by_name = {finding["check"]: finding for finding in result["findings"]}
-    assert by_name["python"]["status"] == by_name["packages"]["status"] == "green"
+    assert by_name["packages"]["status"] == "green"
     assert by_name["trial"]["status"] == "green", by_name["trial"]
     assert "474 parameters" in by_name["device"]["found"]
 

@@ -4,7 +4,6 @@ import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 from time import monotonic
 
 import psutil
@@ -30,7 +29,6 @@ from protocol.errors import BadInput, Interrupted
 from protocol.experiment.experiment import Experiment
 from protocol.host import cgroup
 from protocol.wire.node_calls import Survey
-from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S, alive, wait_until
 from tests.support.systems import like_macos
 
@@ -115,40 +113,28 @@ def test_cgroup_in_container(tree):
     assert cgroup.memory_left_bytes(root) == 32 * MIB
 
 
-HOST = {
-    "proc/sys/net/ipv4/ip_local_port_range": "32768\t60999\n",
-    "proc/self/cgroup": "0::/\n",
-}
-
-
-def test_machine_limits_of_host_or_cgroup(tree, monkeypatch):
-    monkeypatch.setattr("hearsay.doctor.probe.available_memory_bytes", lambda: 4 * MIB)
-    here = float(len(os.sched_getaffinity(0)))
-    host = probe_machine(tree(HOST))
-    assert (host.memory_bytes, host.memory_by) == (4 * MIB, "the machine")
-    assert (host.cores, host.cores_by, host.shm_bytes) == (here, "the machine", 0)
-    assert host.num_ports == 60_999 - 32_768 + 1
-    box = probe_machine(
-        tree({"sys/fs/cgroup/memory.max": 3 * MIB, "sys/fs/cgroup/cpu.max": "50000 100000", "dev/shm/x": ""})
-    )
-    assert (box.memory_bytes, box.memory_by) == (3 * MIB, "its cgroup")
-    assert (box.cores, box.cores_by) == (0.5, "its cgroup")
-    assert box.shm_bytes > 0
-    wide = probe_machine(
-        tree({"sys/fs/cgroup/memory.max": 5 * MIB, "sys/fs/cgroup/cpu.max": "99900000 100000"})
-    )
-    assert (wide.memory_bytes, wide.memory_by, wide.cores_by) == (4 * MIB, "the machine", "the machine")
+def test_machine_limits_of_host_or_cgroup(monkeypatch):
+    monkeypatch.setattr(cgroup, "available_memory_bytes", lambda: 4 * MIB)
+    here = len(os.sched_getaffinity(0))
+    for left, quota, expected in (
+        (None, None, (4 * MIB, here)),
+        (3 * MIB, 0.5, (3 * MIB, 0.5)),
+        (5 * MIB, 999, (4 * MIB, here)),
+    ):
+        monkeypatch.setattr(cgroup, "memory_left_bytes", lambda _, left=left: left)
+        monkeypatch.setattr(cgroup, "cores", lambda _, quota=quota: quota)
+        machine = probe_machine()
+        assert (machine.memory_bytes, machine.cores) == expected
 
 
 def test_probe_this_machine():
-    machine = probe_machine(Path("/"))
+    machine = probe_machine()
     assert machine.loopback
-    assert machine.fork_server
     assert machine.cores > 0
     assert 0 < machine.memory_bytes <= psutil.virtual_memory().total
 
 
-def test_busy_port(tree):
+def test_busy_port():
     import socket
 
     with socket.socket() as listener:
@@ -158,7 +144,7 @@ def test_busy_port(tree):
             listener.listen()
         except OSError:  # another process listens already
             pass
-        assert COMPOSE_PORT in probe_machine(tree(HOST)).busy_ports
+        assert COMPOSE_PORT in probe_machine().busy_ports
 
 
 def test_missing_folder_uses_nearest_parent(tmp_path):
@@ -181,12 +167,7 @@ def test_probe_run_folder(tmp_path, monkeypatch):
 
 
 def test_probe_software():
-    import tomllib
-
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     software = probe_software()
-    assert software.python_suits
-    assert software.python_wanted == project["requires-python"]
     by_name = {package.name: package for package in software.packages}
     assert {"numpy", "torch", "sionna-no-rt"} <= by_name.keys()
     assert "pytest" not in by_name
@@ -344,10 +325,10 @@ def test_ctrl_c_kills_hung_docker(tmp_path, small):
     wait_until(lambda: not alive(started))
 
 
-def test_machine_without_features_of_linux(tmp_path, monkeypatch):
-    assert capacity.system(probe_machine(Path("/"))).status == "green"
+def test_machine_without_features_of_linux(monkeypatch):
+    assert capacity.system(probe_machine()).status == "green"
     like_macos(monkeypatch)
-    finding = capacity.system(probe_machine(tmp_path))
+    finding = capacity.system(probe_machine())
     assert finding.status == "yellow"
     assert "no shared memory" in finding.found
     assert "no TCP statistics" in finding.found
