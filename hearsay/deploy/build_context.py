@@ -16,7 +16,6 @@ from hearsay.deploy.compose_input import ComposeInput, in_container
 from hearsay.deploy.images import node_image, script_extras, setting_extras
 from hearsay.deploy.rendered import INSTALLED_FROM, fingerprint
 from hearsay.deploy.requirements import REQUIREMENTS, Requirements
-from hearsay.deploy.system_libraries import warn_of_libraries
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import custom_components
@@ -66,8 +65,6 @@ class BuildContext:
             extras |= script_extras(source.script)
         if file or source.base_image:
             files.update(_project_files(requirements, source))
-        if not source.base_image:
-            warn_of_libraries(requirements.lines)
         known = tomllib.loads(_build_file("pyproject.toml"))["project"]["optional-dependencies"]
         usable = known.keys() - {"dev"}  # which needs Hearsay itself
         folder = source.base / FOLDER / (source.out.stem if source.out else "compose")

@@ -322,9 +322,6 @@ def _script_command(script: UserScript, source: ComposeInput) -> list[str]:
     """Return a script's command with absolute paths as containers see them; raises BadInput."""
     if Path(program := script.words[0]).is_absolute() and Path(program).name.startswith("python"):
         raise BadInput(f"{program}: containers use their own Python; write python")
-    for word in script.words[1:2]:
-        if word.endswith(".py") and not Path(word).is_absolute() and not (script.folder / word).exists():
-            note(f"warning: {word}: there is no such file in {script.folder}; correct the command")
     folder = re.compile(rf"^([^=/]+=)?{re.escape(str(source.folder))}(?=/|$)")  # also in --data=PATH
     return [folder.sub(r"\1/experiments", word) for word in script.words]
 

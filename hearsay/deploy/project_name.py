@@ -10,7 +10,6 @@ import yaml
 
 from hearsay.deploy.compose_input import ComposeInput
 from protocol.experiment.experiment import Experiment
-from protocol.host.notes import note
 
 MAX_FILE_BYTES = 2**26
 """The file of 10,000 unequal devices is smaller."""
@@ -23,13 +22,11 @@ def project_name(experiment: Experiment, source: ComposeInput) -> str:
     """
     folder = sha256(os.fsencode(source.base.resolve())).hexdigest()[:6]
     kept = _name_in(source.out) if source.out else None
-    if kept is None:
+    is_of_another_folder = kept and re.fullmatch(
+        rf"hearsay-.+-(?!{folder})[0-9a-f]{{6}}", kept
+    )  # as in a copy
+    if kept is None or is_of_another_folder:
         return f"hearsay-{experiment.name.lower().replace('.', '-')}-{folder}"
-    if re.fullmatch(r"hearsay-.+-[0-9a-f]{6}", kept) and not kept.endswith(folder):
-        note(
-            f"warning: {source.out} keeps the project name {kept}, which is that of another folder; if this "
-            "is a copy, delete the file and render again"
-        )
     return kept
 
 

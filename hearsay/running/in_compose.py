@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import re
 import shlex
 import sys
 from collections.abc import Iterator
@@ -30,7 +31,6 @@ from hearsay.deploy.host_paths import (
     TranslatedStream,
 )
 from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, NODE, require_current_file
-from hearsay.deploy.system_libraries import advice_on_library
 from hearsay.running.foreground import write_html_report
 from protocol.errors import BadInput, HearsayError
 from protocol.experiment.experiment import Experiment
@@ -67,10 +67,8 @@ class ComposeRun:
                 yield run
             finally:
                 run._end(draws=draws)
-                if sys.exception() and (advice := advice_on_library(stderr.recent)):
+                if sys.exception() and (advice := _advice(stderr.recent)):
                     sys.stderr.write(f"hearsay: {advice}\n")
-                elif sys.exception() and os.strerror(errno.EROFS) in stderr.recent:
-                    sys.stderr.write("hearsay: to write into another folder, render with --mount DIR:rw\n")
 
     def require_containers(self, experiment: Experiment, number: int) -> None:
         """Raise BadInput if a number of containers is too small for the experiment; note spare ones."""
@@ -142,3 +140,18 @@ class ComposeRun:
                 sys.stderr.write(f"hearsay: {resume_in_containers(folder)}\n")
         elif self._devices:
             sys.stderr.write("".join(self._devices.errors))
+
+
+def _advice(output: str) -> str:
+    """Return the remedy for an error that only a container has; empty if the output shows none."""
+    if found := re.search(r"\b(lib[\w.+-]+\.so[\d.]*): cannot open shared object file", output):
+        if found[1].startswith(("libcuda.so", "libnvidia-")):
+            return (
+                f"{found[1]} belongs to NVIDIA's driver; render again with --set resources.gpus=all --force"
+            )
+        return (
+            f"the image lacks the system library {found[1]}; install it in an image of your own, and render "
+            "again with --base-image NAME --force (hearsay docs docker)"
+        )
+    is_read_only = os.strerror(errno.EROFS) in output
+    return "to write into another folder, render with --mount DIR:rw" if is_read_only else ""

@@ -1,12 +1,16 @@
-"""Gives each setting of an experiment file at most one short comment, from the start of its help text."""
+"""Lays out a new experiment file: the list of its recipe, and short comments from the help texts."""
 
+import json
 import re
+from collections.abc import Sequence
 
 from protocol.experiment.files.descriptions import summary
 
 MAX_WORDS = 12
 """A setting whose summary is longer gets no comment; `hearsay docs` explains it."""
 COLUMN = 26
+LIST_COLUMNS = 100
+RECIPE_COMMENT = "overridable defaults; do not edit values here"
 SHORT_FOOT = "\n# `hearsay docs NAME` explains a setting, and `hearsay docs settings` lists all.\n"
 FOOT = f"""{SHORT_FOOT}\
 #   hearsay plan experiment.toml                      predict energy and time
@@ -56,3 +60,20 @@ def _comment(key: str) -> str:
         return ""
     is_name = bool(re.match(r"\w[^a-z ]", words))  # as GPUs and K-factor
     return words if is_name else words[:1].lower() + words[1:]
+
+
+def with_recipe_list(text: str, listed: Sequence[object]) -> str:
+    """Return the text of an experiment with the list of its recipe before the first section."""
+    if not listed:
+        return text
+    rows = [" "]
+    for entry in listed:  # it may name a column, with spaces or quotes
+        item = f" {json.dumps(entry, ensure_ascii=False)},"
+        if len(rows[-1] + item) > LIST_COLUMNS:
+            rows.append(" ")
+        rows[-1] += item
+    lines = "\n".join(rows)
+    first_section = re.search(r"^\n*(#.*\n)*\[|\Z", text, re.MULTILINE)
+    assert first_section
+    start = first_section.start()
+    return f"{text[:start]}recipe = [  # {RECIPE_COMMENT}\n{lines}\n]\n{text[start:]}"

@@ -17,6 +17,7 @@ from protocol.data.spelling import as_setting
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.files.toml_text import key_of
 
 FILE = "dictionary.json"
 MAX_SOUGHT_SITES = 1000
@@ -26,13 +27,13 @@ _OF_THE_RUN = ("data.test_file", "data.partition", "data.allow_new_rows", "data.
 
 def drafted(sample: Path, label: str, overrides: Sequence[str]) -> tuple[str, list[str]]:
     """Return a dictionary for the columns of a table, and lines on what it omits; raises BadInput."""
-    if "data.schema_from" in map(_key, overrides):
+    if "data.schema_from" in map(key_of, overrides):
         raise BadInput("--draft-dictionary: cannot be combined with data.schema_from; leave out one of them")
     sample = Path(os.path.realpath(of_device(sample, 0)))
     if sample.is_dir():
         raise BadInput(f"--draft-dictionary {sample}: is a folder; name a table, such as a CSV file")
-    reading = [one for one in overrides if _key(one).startswith(("data.", "task.kind"))]
-    reading = [one for one in reading if _key(one) not in _OF_THE_RUN]
+    reading = [one for one in overrides if key_of(one).startswith(("data.", "task.kind"))]
+    reading = [one for one in reading if key_of(one) not in _OF_THE_RUN]
     # This decides on the task, and on the columns of groups, times and texts, as without a dictionary.
     text, _ = table_experiment(sample, label, reading, Path())
     experiment = with_overrides(tomllib.loads(text), [], source="--set", tell=lambda _: None)
@@ -60,7 +61,7 @@ def declared_experiment(
     path = Path(os.path.realpath(dictionary.parent), dictionary.name)
     declared = read_dictionary(dictionary)
     if sample:  # the draft has them
-        overrides = [one for one in overrides if _key(one) != "data.classes"]
+        overrides = [one for one in overrides if key_of(one) != "data.classes"]
     settings = [
         *_role_overrides(declared, label, overrides),
         *overrides,
@@ -86,7 +87,7 @@ def declared_experiment(
 
 def _role_overrides(dictionary: Dictionary, label: str, overrides: Sequence[str]) -> Iterator[str]:
     """Yield the settings that name the labels and the texts, unless the user has chosen others."""
-    given = set(map(_key, overrides))
+    given = set(map(key_of, overrides))
     names = {role: dictionary.with_role(role) for role in ("label", "text")}
     if label:
         names["label"] = []
@@ -97,10 +98,6 @@ def _role_overrides(dictionary: Dictionary, label: str, overrides: Sequence[str]
     if len(names["label"]) > 1 and not given & {"task.kind", "data.label"}:
         are_flags = all(one.categories for one in dictionary.fields if one.role == "label")
         yield f"task.kind={'multilabel' if are_flags else 'regression'}"
-
-
-def _key(override: str) -> str:
-    return override.partition("=")[0].strip()
 
 
 def _quoted(text: str) -> str:

@@ -1,9 +1,7 @@
 """The experiment files that come with Hearsay."""
 
-from collections.abc import Iterable
 from pathlib import Path
 
-from protocol.errors import BadInput, nearest
 from protocol.host.bundled import EXAMPLES, EXPERIMENTS
 
 DEFAULT = "quickstart"
@@ -27,38 +25,3 @@ def examples() -> dict[str, Path]:
     files |= {name: EXAMPLES / name / "network.toml" for name in SCRIPTS}
     files |= {name: EXAMPLES / name / "experiment.toml" for name in STUDIES}
     return dict(sorted(files.items()))
-
-
-def read_example(name: str) -> tuple[str, dict[str, bytes]]:
-    """Return the text of an example, and the files beside it that it reads; raises BadInput.
-
-    Without a name, this is the default example with the best method.
-    """
-    from hearsay.scaffold.new_defaults import with_best_method, with_new_defaults  # not for --help
-    from protocol.experiment.base.site_files import is_per_device, of_device
-    from protocol.experiment.files.toml_file import files_read, load, load_stages
-
-    file = examples().get((name or DEFAULT).removesuffix(".toml").replace("_", "-"))
-    if file is None:
-        raise BadInput(f"--example {name}: no such example; {nearest(name, [*examples(), NOTEBOOK])}")
-    if file.parent.name in STUDIES:
-        return _read_unchanged(file, [*STUDIES[file.parent.name], README])
-    if file.name == "network.toml":
-        return _read_unchanged(file, [SCRIPT_FILE, *SCRIPTS[file.parent.name]])
-    experiments = load_stages(file).values() or [load(file)]
-    needed = [
-        Path(of_device(one, device))
-        for experiment in experiments
-        for one in files_read(experiment).values()
-        for device in range(experiment.devices if is_per_device(one) else 1)
-    ]
-    text = file.read_text(encoding="utf-8")
-    if not name:
-        text = with_best_method(text)
-    text = with_new_defaults(text, experiments, DEFAULT_RECIPE if file.stem == DEFAULT else ())
-    return text, {one.name: one.read_bytes() for one in needed if one.is_file()}
-
-
-def _read_unchanged(file: Path, names: Iterable[str]) -> tuple[str, dict[str, bytes]]:
-    """Return the text of an example without new defaults, and these files beside it."""
-    return file.read_text(encoding="utf-8"), {one: file.with_name(one).read_bytes() for one in names}

@@ -6,6 +6,7 @@ from copy import deepcopy
 
 from hearsay.scaffold.private import declared_shares, has_private_recipe, private_recipe
 from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.recipe import KEY, entries, put_
@@ -158,3 +159,14 @@ def with_recipe(table: Table, recipe: Table) -> Table:
     for key, value in recipe.items():
         put_(result, key, value)
     return result | {KEY: entries(recipe)}
+
+
+def gains_by_mean_model(experiment: Experiment) -> bool:
+    """Say whether an experiment is a simulation that can evaluate one model in place of many."""
+    has_metrics_of_devices = experiment.task.kind == "grpo"  # such as the share of equal rewards
+    return (
+        experiment.evaluates_many_models
+        and not experiment.has_site_data
+        and not has_metrics_of_devices
+        and is_possible(MEAN_MODEL, experiment)
+    )

@@ -12,9 +12,9 @@ import tomli_w
 
 from coordinator.launch import describe as questions
 from hearsay.scaffold import leaf, recipes, shared_classes
+from hearsay.scaffold.comments import with_recipe_list
 from hearsay.scaffold.encoder import choose_encoder, make_encoder_relative_
 from hearsay.scaffold.held_out_rows import choose_split, date_overrides, split_notes
-from hearsay.scaffold.new_defaults import gains_by_mean_model, with_recipe_list
 from hearsay.scaffold.private import add_guarantee_, has_private_recipe, privacy_notes
 from protocol.data.labels import FEW_NUMBERS, MEASUREMENTS
 from protocol.data.schema import LARGE_INTEGERS
@@ -30,7 +30,7 @@ from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.recipe import KEY, put_
 from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE
 from protocol.experiment.files.recipe_rules import VALIDATION_FRACTION
-from protocol.experiment.files.toml_text import parse_value
+from protocol.experiment.files.toml_text import key_of, parse_value
 from protocol.stored.evaluated_run import start_folder
 from protocol.stored.fixed_schema import fixed_schema
 from protocol.stored.reading import stored_experiment
@@ -228,13 +228,13 @@ def _recipe(table: Table, overrides: Sequence[str], described: Description) -> T
     )
     if has_unscaled_labels and not (wants_adamw or has_private_recipe(experiment)):
         recipe = recipes.for_unscaled_labels(recipe, describe(experiment).num_parameters)
-    if gains_by_mean_model(experiment):
+    if recipes.gains_by_mean_model(experiment):
         recipe["training.evaluate"] = "mean"
     return recipe
 
 
 def _keys(overrides: Sequence[str]) -> list[str]:
-    return [one.partition("=")[0].strip() for one in overrides]
+    return list(map(key_of, overrides))
 
 
 def _sets(overrides: Sequence[str], *names: str) -> bool:

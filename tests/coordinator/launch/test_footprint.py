@@ -1,7 +1,6 @@
 """Estimated resources of a run, by hand and against real runs."""
 
 from dataclasses import dataclass, replace
-from pathlib import Path
 
 import psutil
 import pytest
@@ -156,12 +155,6 @@ class Taken:
     memory_bytes: int
     coordinator_descriptors: int
     device_threads: int
-
-
-def num_descriptors(pid):
-    """Count the open files of a device without its shared memory, which it opens only while many are free."""
-    files = [path.resolve().name for path in Path(f"/proc/{pid}/fd").iterdir()]
-    return sum(not name.startswith("memfd:hearsay") for name in files)
 
 
 def taken(run):

@@ -8,7 +8,7 @@ import pytest
 
 from coordinator.network.graphs import build, graph_of, repair_of
 from coordinator.network.network import lay_out, links_of
-from hearsay.scaffold.examples import read_example
+from hearsay.scaffold.project import read_example
 from hearsay.sweeps.tuning import tuning_seeds
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load

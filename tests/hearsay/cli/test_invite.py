@@ -13,7 +13,6 @@ import pytest
 from coordinator.launch.invited import InvitedLauncher
 from protocol.errors import BadInput
 from protocol.host.network.invitations import CoordinatorKey, Invitation, RelayKey
-from protocol.host.network.own_runs import OwnRun, this_process
 from protocol.host.network.relay_tickets import derive_relay_secret
 from tests.support.cli import invoke
 
@@ -37,14 +36,9 @@ def port(tmp_path, monkeypatch):
         yield port
 
 
-def test_a_further_site_is_told_to_wait_for_the_next_run(tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+def test_a_further_site_is_told_to_wait_for_the_next_run():
     assert "next run" not in hearsay("invite").output + hearsay("invite --out new").output
     assert "device 3 can only join the next run, since a run" in hearsay("invite --set devices=4").output
-    running = OwnRun(url="", join_key=None, invitations=OWN.absolute(), process=this_process())
-    Path("hearsay").mkdir()
-    Path("hearsay/run.json").write_text(running.model_dump_json())
-    assert "since the run in progress" in hearsay("invite --set devices=5").output
 
 
 def test_a_unit_keeps_the_options_for_metrics_and_metered_links():

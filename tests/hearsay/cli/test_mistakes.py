@@ -180,10 +180,10 @@ def test_folder_stands_for_its_experiment():
 
 
 def test_init_says_that_it_takes_a_folder():
-    assert "study.toml is a folder" in invoke("init", "study.toml").stderr
-    assert hearsay.load_experiment("study.toml").devices == 8
+    assert refusal("init", "study.toml").endswith("name a folder")
+    assert refusal("init", "study.ipynb", "--example", "notebook").endswith("name a folder")
+    assert not list(Path().glob("study*"))
     assert invoke("init", "study").stderr == ""
-    assert "study.ipynb is a folder" in invoke("init", "study.ipynb", "--example", "notebook").stderr
 
 
 def test_suggestions_exist():

@@ -70,9 +70,9 @@ def test_tag_follows_the_packages_and_not_the_script(source, tmp_path):
 
 
 def test_base_image_keeps_its_torch(source, tmp_path, capsys):
-    (tmp_path / "requirements.txt").write_text("torch==2.7.1+cu126\nopencv-python\n")
+    (tmp_path / "requirements.txt").write_text("torch==2.7.1+cu126\n")
     default = BuildContext.of(SCRIPTS, source)
-    assert "require opencv-python-headless" in capsys.readouterr().err
+    assert "is ignored; the image keeps torch" in capsys.readouterr().err
     builds = [BuildContext.of(SCRIPTS, replace(source, base_image=name)) for name in ("a:1", "a:2")]
     assert "warning" not in capsys.readouterr().err
     assert len({one.image for one in (default, *builds)}) == 3

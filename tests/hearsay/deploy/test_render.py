@@ -158,6 +158,8 @@ def test_project_name_depends_on_the_folder_unless_a_file_has_one(tmp_path):
     assert name_in("speech") == "hearsay-experiment"
     (tmp_path / "speech/compose.yaml").write_text("name: [")
     assert name_in("speech") == speech
+    (tmp_path / "speech/compose.yaml").write_text(f"name: {name_in('vision')}")  # as in a copy of that folder
+    assert name_in("speech") == speech
 
 
 def test_devices_see_tables_beside_the_experiment(tmp_path):

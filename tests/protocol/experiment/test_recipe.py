@@ -13,7 +13,7 @@ from PIL import Image
 import hearsay
 from coordinator.results.summary.differences import find_differences
 from coordinator.run import variant
-from hearsay.scaffold.examples import read_example
+from hearsay.scaffold.project import read_example
 from hearsay.scaffold.table import table_experiment
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
