@@ -52,15 +52,10 @@ def announce_builds(experiment: Experiment) -> str:
 
 def _special_builds(experiment: Experiment) -> Iterator[str]:
     node = {}
-    if experiment.model.is_pretrained:
-        node["model.kind = pretrained"] = "EXTRAS=pretrained"
-    if experiment.data.pretrained_encoder:
-        node["data.encoder = pretrained"] = "EXTRAS=pretrained"
+    if experiment.pretrained_network:
+        node["a pretrained model"] = "EXTRAS=pretrained"
     if experiment.resources.requests_gpus:
-        gpus = experiment.resources.gpus
-        node[f"resources.gpus = {gpus if isinstance(gpus, str) else list(gpus)}"] = (
-            "TORCH_INDEX=URL_OF_CUDA_WHEELS"
-        )
+        node["devices on GPUs"] = "TORCH_INDEX=URL_OF_CUDA_WHEELS"
     if node:
         yield _build(" and ".join(node), "node", node_image(experiment), list(node.values()))
     if sinks := _sinks(experiment):
