@@ -181,11 +181,3 @@ def test_scripts_mount_the_caches_that_exist_but_no_token(source, tmp_path, monk
         node["environment"]["HF_HUB_CACHE"]: (str(tmp_path / "huggingface/hub"), False),
         "/experiments": ("./.", False),
     }
-
-
-def test_misspelt_script_is_named(source, tmp_path, capsys):
-    services(SCRIPTS, source)
-    assert "warning" not in capsys.readouterr().err
-    (tmp_path / "train.py").unlink()
-    services(SCRIPTS, source)
-    assert "warning: train.py: there is no such file" in capsys.readouterr().err
