@@ -1,8 +1,10 @@
 """Parses the options of `hearsay link`: a link to simulate for each point of each curve."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
-from math import isfinite
+from itertools import product
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,16 +16,14 @@ from hearsay.sweeps.points.ranges import parse_range
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
-from protocol.experiment.files.inactive import flat, inactive, value_of
+from protocol.experiment.files.inactive import Settings, flat, inactive, nested, value_of
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.profiles.catalogue import KEY as PROFILE
-from protocol.experiment.files.resolve import parse
-from protocol.experiment.files.suggestions import choice_meant
-from protocol.experiment.files.toml_file import load
+from protocol.experiment.files.resolve import names_key, parse
+from protocol.experiment.files.toml_file import load, with_values
+from protocol.experiment.files.toml_text import key_of
 from protocol.radio.hardware import hardware
 from protocol.radio.link_budget import mean_snr_db
-from protocol.theory.fading_distributions import Fading
-from protocol.wire.frame import MODULATION_NUMBER
 
 PACKETS, SWEEP_PACKETS = 20_000, 2_000
 """Default number of packets: of a single point, and of each point of a sweep."""
@@ -32,16 +32,30 @@ MAX_PACKETS = 10**9
 MAX_POINTS = 1000
 """Most points of one curve."""
 MAX_CURVES = 10
-SHAPES = {"rician": ("rician_k", "K", 6), "nakagami": ("nakagami_m", "M", 2)}
-"""Key, symbol and example value of the shape parameter, for kinds of fading that have one."""
-FADINGS = ("none", "rayleigh", "rician", "nakagami")
-ARQS = ("none", "selective_repeat")
+SHAPES = {"rician": "radio.rician_k", "nakagami": "radio.nakagami_m"}
+"""The setting of the shape parameter, for kinds of fading that have one."""
+_DEVICE_KEYS = ("tx_circuit_power_w", "amplifier_efficiency", "rx_power_w", "idle_power_w")
+_KEPT = ("folder", "codec", "radio", *(f"device.{name}" for name in _DEVICE_KEYS))
+"""The settings and sections of an experiment that concern a link."""
+_ALONE: Settings = {
+    "devices": 2,
+    "training.local_steps": 0,
+    "radio.snr": "given",
+    "radio.snr_file": "",
+    "radio.shadowing_std_db": 0.0,
+    "radio.bad_packets": "erase",
+    "radio.rate": "fixed",
+    "radio.access": "parallel",
+    "radio.shared_bandwidth": False,
+    "radio.cast": "unicast",
+    "radio.duty_cycle": 1.0,
+}
+"""The settings of a link that is alone: it has no slots, and the whole bandwidth."""
 
 
 class NumberOption(NamedTuple):
-    """A numeric option. section and key name its key in an experiment; key is empty if it has none."""
+    """A numeric option; key is the setting for which it stands, and empty if there is none."""
 
-    section: str
     key: str
     label: str
     unit: str = ""
@@ -49,15 +63,15 @@ class NumberOption(NamedTuple):
 
 
 SETTINGS: dict[str, NumberOption] = {
-    "snr-db": NumberOption("radio", "snr_db", "mean Es/N0", "dB"),
-    "distance-m": NumberOption("", "", "distance", "m"),
-    "packet-bytes": NumberOption("codec", "packet_bytes", "packet", "bytes", whole=True),
-    "packets": NumberOption("", "", "packets", whole=True),
-    "coherence-packets": NumberOption("radio", "coherence_packets", "packets per fade", whole=True),
-    "max-attempts": NumberOption("radio", "max_attempts", "maximum attempts", whole=True),
-    "tx-power-dbm": NumberOption("radio", "tx_power_dbm", "transmit power", "dBm"),
-    "bandwidth-hz": NumberOption("radio", "bandwidth_hz", "bandwidth", "Hz"),
-    "seed": NumberOption("", "seed", "seed", whole=True),
+    "snr-db": NumberOption("radio.snr_db", "mean Es/N0", "dB"),
+    "distance-m": NumberOption("", "distance", "m"),
+    "packet-bytes": NumberOption("codec.packet_bytes", "packet", "bytes", whole=True),
+    "packets": NumberOption("", "packets", whole=True),
+    "coherence-packets": NumberOption("radio.coherence_packets", "packets per fade", whole=True),
+    "max-attempts": NumberOption("radio.max_attempts", "maximum attempts", whole=True),
+    "tx-power-dbm": NumberOption("radio.tx_power_dbm", "transmit power", "dBm"),
+    "bandwidth-hz": NumberOption("radio.bandwidth_hz", "bandwidth", "Hz"),
+    "seed": NumberOption("seed", "seed", whole=True),
 }
 """All numeric options. Each of them can be swept."""
 
@@ -71,61 +85,48 @@ class LinkOptions:
     modulation: str = ""
     fading: str = ""
     arq: str = ""
-    numbers: Mapping[str, str] = field(default_factory=dict)
+    numbers: Mapping[str, Number] = field(default_factory=dict)
     sweep: str = ""
 
 
 def set_up(options: LinkOptions) -> Sweep:
     """Check all options, and return a link to simulate for every point of every curve; raises BadInput."""
     base = _load(options.file, options.overrides)
-    if base.radio.kind != "digital":
-        raise BadInput(
-            f"radio.kind = {base.radio.kind}: hearsay link simulates digital radios only; "
-            f"use --set radio.kind=digital"
-        )
-    if base.radio.has_custom_channel:
-        raise BadInput("radio.channel: hearsay link measures one link of the built-in channel; leave it out")
-    if base.radio.snr == "none":
-        raise BadInput("radio.packet_loss, radio.ber: hearsay link derives these from an SNR; leave them out")
-    numbers = {name: _number(name, text, f"--{name} {text}") for name, text in options.numbers.items()}
     swept, values = _swept(options.sweep)
-    _no_contradiction(options, base, numbers, swept)
+    _refuse_conflicts(options, base, swept)
     modulations = _list("--modulation", options.modulation, swept) or [base.radio.modulation]
-    fadings = _list("--fading", options.fading, swept)
-    fades = [_fading(text) for text in fadings] or [base.radio.fade]
-    _known("--modulation", modulations, MODULATION_NUMBER)
-    if options.arq:
-        _known("--arq", [options.arq], ARQS)
-    if len(modulations) * len(fades) > MAX_CURVES:
-        raise BadInput(
-            f"--modulation, --fading: make {len(modulations) * len(fades)} curves; use at most {MAX_CURVES}"
-        )
-    keep_fades = any(o.partition("=")[0].strip() == "radio.coherence_packets" for o in options.overrides)
-    usual: dict[str, Number] = {"packets": SWEEP_PACKETS if swept else PACKETS, "seed": base.seed}
-    usual |= numbers
+    fadings = [_fading(text) for text in _list("--fading", options.fading, swept)] or [{}]
+    if (num_curves := len(modulations) * len(fadings)) > MAX_CURVES:
+        raise BadInput(f"--modulation, --fading: make {num_curves} curves; use at most {MAX_CURVES}")
+    usual = {"packets": SWEEP_PACKETS if swept else PACKETS, "seed": base.seed, **options.numbers}
     # Every point has its own seed; otherwise an unusual fade would affect all of them.
-    points = [usual | {"seed": usual["seed"] + k} | {swept: value} for k, value in enumerate(values)]
+    points = [usual | {"seed": usual["seed"] + k, swept: value} for k, value in enumerate(values)]
+    common = _common_settings(options, base)
     curves = []
     with custom_components_of(base, "radio"):
-        for modulation in modulations:
-            for fade in fades:
-                radio: Table = {"modulation": modulation, "fading": fade.kind, "rate": "fixed"}
-                if fade.kind in SHAPES:
-                    radio[SHAPES[fade.kind][0]] = fade.shape
-                if options.arq:
-                    radio["arq"] = options.arq
-                benches = tuple(_bench(base, radio, point, keep_fades=keep_fades) for point in points)
-                curves.append(
-                    LinkCurve(modulation_text(benches[0].experiment.radio), fading_text(fade), benches)
-                )
+        for modulation, fading in product(modulations, fadings):
+            settings = {**common, **fading, "radio.modulation": modulation}
+            benches = tuple(_bench(settings, point) for point in points)
+            radio = benches[0].experiment.radio
+            curves.append(LinkCurve(modulation_text(radio), fading_text(radio.fade), benches))
     _refuse_inactive(options, base, [curve.benches[0] for curve in curves])
     return Sweep(swept, values if swept else (), tuple(curves))
 
 
+def _common_settings(options: LinkOptions, base: Experiment) -> Settings:
+    """Return the settings that all curves share."""
+    settings = {key: value for key, value in flat(base).items() if names_key(_KEPT, key)}
+    if base.codec.compresses:  # a memory belongs to gossip; the link sees only packets of a size
+        settings["codec.kind"] = "float32"
+    if "radio.coherence_packets" not in map(key_of, options.overrides):
+        settings["radio.coherence_packets"] = base.radio.coherence_packets or 1
+    return {**settings, **_ALONE, "radio.arq": options.arq or base.radio.arq}
+
+
 def _refuse_inactive(options: LinkOptions, base: Experiment, benches: Collection[Bench]) -> None:
     """Refuse overrides without effect on any bench, which has a single link."""
-    for name in (override.partition("=")[0].strip() for override in options.overrides):
-        keys = [key for key in flat(base) if f"{key}.".startswith(f"{name}.")]  # of a section, or the key
+    for name in map(key_of, options.overrides):
+        keys = [key for key in flat(base) if names_key([name], key)]
         if name != PROFILE and all(_is_inactive(key, base, bench) for key in keys for bench in benches):
             raise BadInput(f"--set {name}: has no effect on a single link as it is set up here; leave it out")
 
@@ -133,8 +134,7 @@ def _refuse_inactive(options: LinkOptions, base: Experiment, benches: Collection
 def _is_inactive(key: str, base: Experiment, bench: Bench) -> bool:
     experiment = bench.experiment
     if bench.distance_m is not None:  # its mean SNR comes from a link budget
-        radio = experiment.radio.model_copy(update={"snr": "geometry"})
-        experiment = experiment.model_copy(update={"radio": radio})
+        experiment = with_values(experiment, {"radio.snr": "geometry"})
     return value_of(experiment, key) != value_of(base, key) or inactive(experiment, key) is not None
 
 
@@ -142,20 +142,8 @@ def _load(file: Path | None, overrides: tuple[str, ...]) -> Experiment:
     """Load the experiment; without a file, apply the overrides to the defaults of `hearsay link`."""
     if file is not None:
         return load(file, overrides)
-    has_profile = any(override.partition("=")[0].strip() == PROFILE for override in overrides)
-    table: Table = {} if has_profile else {"codec": {"packet_bytes": PACKET_BYTES}}
+    table: Table = {} if PROFILE in map(key_of, overrides) else {"codec": {"packet_bytes": PACKET_BYTES}}
     return with_overrides(table, overrides, source="--set")
-
-
-def _number(name: str, text: str, where: str) -> Number:
-    whole = SETTINGS[name].whole
-    try:
-        number = int(text) if whole else float(text)
-    except ValueError as error:
-        raise BadInput(f"{where}: expected a {'whole ' if whole else ''}number") from error
-    if not isfinite(number):
-        raise BadInput(f"{where}: expected a finite number")
-    return number
 
 
 def _swept(sweep: str) -> tuple[str, tuple[Number, ...]]:
@@ -169,18 +157,28 @@ def _swept(sweep: str) -> tuple[str, tuple[Number, ...]]:
         raise BadInput(f"{where}: expected NAME=FIRST:LAST:STEP, as in snr-db=-5:30:1")
     if name not in SETTINGS:
         raise BadInput(f"{where}: no numeric option {name!r}; {nearest(name, SETTINGS)}")
-    for part in text.split(":"):
-        _number(name, part, where)
     values = parse_range(text, where=where, max_values=MAX_POINTS)
-    return name, tuple(int(value) if SETTINGS[name].whole else float(value) for value in values)
+    if not SETTINGS[name].whole:
+        return name, tuple(map(float, values))
+    if any(value != int(value) for value in values):
+        raise BadInput(f"{where}: expected whole numbers")
+    return name, tuple(map(int, values))
 
 
-def _no_contradiction(
-    options: LinkOptions, base: Experiment, numbers: Mapping[str, Number], swept: str
-) -> None:
-    named = {*numbers, swept}
-    if swept in numbers:
-        raise BadInput(f"--{swept} {options.numbers[swept]}: is also set by --sweep; leave one of them out")
+def _refuse_conflicts(options: LinkOptions, base: Experiment, swept: str) -> None:
+    """Refuse radios that have no single link with an SNR, and options that contradict each other."""
+    if base.radio.kind != "digital":
+        raise BadInput(
+            f"radio.kind = {base.radio.kind}: hearsay link simulates digital radios only; "
+            f"use --set radio.kind=digital"
+        )
+    if base.radio.has_custom_channel:
+        raise BadInput("radio.channel: hearsay link measures one link of the built-in channel; leave it out")
+    if base.radio.snr == "none":
+        raise BadInput("radio.packet_loss, radio.ber: hearsay link derives these from an SNR; leave them out")
+    named = {*options.numbers, swept}
+    if swept in options.numbers:
+        raise BadInput(f"--{swept}: is also set by --sweep; leave one of them out")
     if {"snr-db", "distance-m"} <= named:
         raise BadInput("--distance-m: sets the mean SNR by path loss; leave out --snr-db")
     if "max-attempts" in named and (options.arq or base.radio.arq) == "none":
@@ -206,65 +204,32 @@ def _list(option: str, text: str, swept: str) -> list[str]:
     return names
 
 
-def _known(option: str, names: Iterable[str], known: Iterable[str]) -> None:
-    for name in names:
-        if name not in known:
-            raise BadInput(f"{option} {name}: unknown value; {nearest(name, known)}")
+def _fading(text: str) -> Settings:
+    """Return the settings for a value of `--fading`; they define the ranges of K and M."""
+    kind, _, shape = text.partition(":")
+    if text in ("none", "rayleigh"):
+        return {"radio.fading": text}
+    with suppress(KeyError, ValueError):
+        return {"radio.fading": kind, SHAPES[kind]: float(shape)}
+    raise BadInput(f"--fading {text}: expected none, rayleigh, rician:K or nakagami:M, as in rician:6")
 
 
-def _fading(text: str) -> Fading:
-    """Parse none, rayleigh, rician:K or nakagami:M; the radio's keys define the ranges of K and M."""
-    kind, colon, shape = text.partition(":")
-    if kind not in FADINGS:
-        hint = nearest(choice_meant("radio.fading", kind) or kind, FADINGS)
-        raise BadInput(f"--fading {text}: unknown fading; {hint}")
-    radio: Table = {"fading": kind}
-    if kind in SHAPES:
-        key, name, example = SHAPES[kind]
-        try:
-            radio[key] = float(shape)
-        except ValueError as error:
-            raise BadInput(f"--fading {text}: expected {kind}:{name}, as in {kind}:{example}") from error
-    elif colon:
-        raise BadInput(f"--fading {text}: {kind} fading has no shape parameter")
-    return parse({"radio": radio}, source=f"--fading {text}").radio.fade
-
-
-def _bench(base: Experiment, radio: Table, numbers: Mapping[str, Number], *, keep_fades: bool) -> Bench:
-    """Return the link for one point: the keys of an experiment that concern a link, and the options."""
-    sections: dict[str, Table] = {
-        "": {"seed": base.seed, "devices": 2, "folder": base.folder, "training": {"local_steps": 0}},
-        # No device trains here, so the keys of computing are left out.
-        "device": base.device.model_dump(
-            include={"tx_circuit_power_w", "amplifier_efficiency", "rx_power_w", "idle_power_w"}
-        ),
-        # A memory belongs to gossip; the link sees only packets of a size.
-        "codec": base.codec.model_dump() | ({"kind": "float32"} if base.codec.compresses else {}),
-        # The link is alone: it has no slots, and the whole bandwidth.
-        "radio": base.radio.model_dump()
-        | {"snr": "given", "snr_file": "", "shadowing_std_db": 0.0, "bad_packets": "erase"}
-        | {"access": "parallel", "shared_bandwidth": False, "cast": "unicast", "duty_cycle": 1.0}
-        | radio,
-    }
-    if not base.radio.coherence_packets and not keep_fades:
-        sections["radio"]["coherence_packets"] = 1
-    for name, option in SETTINGS.items():
-        if name in numbers and option.key:
-            sections[option.section][option.key] = numbers[name]
-    if sections["radio"]["coherence_packets"]:
-        sections["radio"]["coherence_rounds"] = 1
-    experiment = _experiment(sections, "hearsay link")
+def _bench(of_curve: Settings, numbers: Mapping[str, Number]) -> Bench:
+    """Return the link for one point of a curve; numbers: the numeric options at this point."""
     packets, distance_m = numbers["packets"], numbers.get("distance-m")
     if not 1 <= packets <= MAX_PACKETS:
         raise BadInput(f"--packets {packets}: must be >= 1 and <= {MAX_PACKETS:,}")
+    settings = dict(of_curve)
+    settings |= {one.key: numbers[name] for name, one in SETTINGS.items() if one.key and name in numbers}
+    if settings["radio.coherence_packets"]:
+        settings["radio.coherence_rounds"] = 1
+    experiment = parse(nested(settings), source="hearsay link")
     if distance_m is not None:
-        if distance_m <= 0:
-            raise BadInput(f"--distance-m {distance_m:g}: must be > 0 metres")
-        config = experiment.radio
-        sections["radio"]["snr_db"] = mean_snr_db(
-            distance_m, config, config.bandwidth_hz, tx_power_dbm=hardware(experiment, SENDER).tx_power_dbm
-        )
-        experiment = _experiment(sections, f"hearsay link at {distance_m:g} m")
+        if not 0 < distance_m < inf:
+            raise BadInput(f"--distance-m {distance_m:g}: must be > 0 metres, and finite")
+        radio, power_dbm = experiment.radio, hardware(experiment, SENDER).tx_power_dbm
+        settings["radio.snr_db"] = mean_snr_db(distance_m, radio, radio.bandwidth_hz, tx_power_dbm=power_dbm)
+        experiment = parse(nested(settings), source=f"hearsay link at {distance_m:g} m")
     bench = Bench(experiment, int(packets), distance_m)
     num_bytes = bench.frame_packets * experiment.codec.packet_bytes
     if num_bytes > MAX_FRAME_BYTES:
@@ -273,9 +238,3 @@ def _bench(base: Experiment, radio: Table, numbers: Mapping[str, Number], *, kee
             f"at most {MAX_FRAME_BYTES:,} fit into a frame"
         )
     return bench
-
-
-def _experiment(sections: Mapping[str, Table], source: str) -> Experiment:
-    table: Table = dict(sections[""])
-    table.update({name: section for name, section in sections.items() if name})
-    return parse(table, source=source)

@@ -2,8 +2,7 @@
 
 from collections.abc import Callable
 
-from pydantic import BaseModel, ConfigDict
-
+from coordinator.results.models import Strict
 from hearsay.link_curves.bench import SENDER, Bench, Counted, measure
 from hearsay.link_curves.theory import Expected, expect, interval
 from protocol.components.loader import called_by_coordinator, short
@@ -13,13 +12,11 @@ from protocol.radio.packet_errors import PacketErrorTable
 from protocol.theory.fading_distributions import Fading
 
 
-class LinkPoint(BaseModel):
+class LinkPoint(Strict):
     """Settings and results of one link. Fields in `_theory` are None if theory has no closed form.
 
     `_low` and `_high` are the ends of 99 % intervals; None if neighbouring fades are correlated.
     """
-
-    model_config = ConfigDict(frozen=True, use_attribute_docstrings=True)
 
     modulation: str
     fading: str

@@ -10,6 +10,7 @@ from hearsay.link_curves.point import LinkPoint
 from hearsay.link_curves.sweep import CurvePoints, Sweep, headline
 
 _DASH = "-"
+_SHARES = {"bit-error rate": "ber", "packet loss": "per", "packet loss after ARQ": "per_after_arq"}
 _PREFIXES = {-4: "p", -3: "n", -2: "µ", -1: "m", 0: "", 1: "k", 2: "M", 3: "G"}
 
 
@@ -18,17 +19,10 @@ def link_table(point: LinkPoint) -> Table:
     table = Table(title=headline(point), title_justify="left", min_width=60)
     for name in ("", "measured", "theory", "99 % interval"):
         table.add_column(name, justify="right" if name else "left")
-    for name, measured, theory, low, high in (
-        ("bit-error rate", point.ber, point.ber_theory, point.ber_low, point.ber_high),
-        ("packet loss", point.per, point.per_theory, point.per_low, point.per_high),
-        (
-            "packet loss after ARQ",
-            point.per_after_arq,
-            point.per_after_arq_theory,
-            point.per_after_arq_low,
-            point.per_after_arq_high,
-        ),
-    ):
+    for name, field in _SHARES.items():
+        measured, theory, low, high = (
+            getattr(point, field + end) for end in ("", "_theory", "_low", "_high")
+        )
         within = _DASH if low is None or high is None else f"{low:.3g} to {high:.3g}"
         table.add_row(name, or_dash(measured, ".4g"), or_dash(theory, ".4g"), within)
     for name, measured_or_none, theory, unit in (

@@ -18,6 +18,7 @@ from rich.console import Console
 from scipy.special import j0, ndtr
 from scipy.stats import binom, binomtest, chi2, norm
 
+import hearsay.link_curves.command
 import hearsay.link_curves.sweep
 import hearsay.terminal.delayed_progress
 from hearsay.cli.app import app
@@ -45,7 +46,7 @@ def bench(**options):
     """Set up one measurement from options by their Python names; `sets` are overrides."""
     sets, words = options.pop("sets", ()), ("file", "modulation", "fading", "arq")
     texts = {name: options.pop(name) for name in words if name in options}
-    numbers = {name.replace("_", "-"): str(value) for name, value in options.items()}
+    numbers = {name.replace("_", "-"): value for name, value in options.items()}
     [curve] = set_up(LinkOptions(overrides=tuple(sets), numbers=numbers, **texts)).curves
     [only] = curve.benches
     return only
@@ -573,7 +574,7 @@ def test_sweep_values():
 
 
 def test_power_sweep_at_a_distance():
-    options = LinkOptions(sweep="tx-power-dbm=0:20:10", numbers={"distance-m": "80"})
+    options = LinkOptions(sweep="tx-power-dbm=0:20:10", numbers={"distance-m": 80})
     snrs_db = [b.experiment.radio.snr_db for b in set_up(options).curves[0].benches]
     assert np.diff(snrs_db) == pytest.approx([10, 10])
 
@@ -601,7 +602,7 @@ def test_sweep_of_several_curves():
 
 
 def test_tables():
-    sweep = set_up(LinkOptions(sweep="snr-db=0:20:10", fading="none,rayleigh", numbers={"packets": "50"}))
+    sweep = set_up(LinkOptions(sweep="snr-db=0:20:10", fading="none,rayleigh", numbers={"packets": 50}))
     shown = Console(file=StringIO(), width=200)
     shown.print(sweep_table(sweep, measured := measure_sweep(sweep)))
     text = shown.file.getvalue()
@@ -643,7 +644,7 @@ def test_plot_panels():
         modulation="bpsk,qam16",
         fading="none",
         arq="selective_repeat",
-        numbers={"packets": "200"},
+        numbers={"packets": 200},
     )
     sweep = set_up(options)
     measured = measure_sweep(sweep)
@@ -665,7 +666,7 @@ def test_plot_panels():
 
 
 def test_energy_panel_of_dead_links():
-    sweep = set_up(LinkOptions(sweep="snr-db=-30:-20:10", numbers={"packets": "20"}))
+    sweep = set_up(LinkOptions(sweep="snr-db=-30:-20:10", numbers={"packets": 20}))
     axes = drawn(draw_energy, sweep, measure_sweep(sweep))
     assert [text.get_text() for text in axes.texts] == ["no packet arrived"]
 
@@ -700,7 +701,7 @@ def test_failed_plot_keeps_the_old_one(tmp_path, monkeypatch):
         raise OSError("no space left")
 
     monkeypatch.setattr(Figure, "savefig", half)
-    sweep = set_up(LinkOptions(sweep="snr-db=0:10:10", numbers={"packets": "5"}))
+    sweep = set_up(LinkOptions(sweep="snr-db=0:10:10", numbers={"packets": 5}))
     with pytest.raises(RunError, match="no space"):
         draw(sweep, measure_sweep(sweep), picture)
     assert picture.read_bytes() == b"precious"
@@ -796,7 +797,9 @@ def test_bad_input(fault, tmp_path, monkeypatch):
     arguments, what = BAD[fault]
     monkeypatch.chdir(tmp_path)
     (tmp_path / "folder.png").mkdir()
-    monkeypatch.setattr(hearsay.link_curves.sweep, "measure_sweep", lambda *_, **__: pytest.fail("measured"))
+    monkeypatch.setattr(
+        hearsay.link_curves.command, "measure_sweep", lambda *_, **__: pytest.fail("measured")
+    )
     done = link(*arguments)
     assert done.exit_code == 2, done.output
     assert done.stdout == ""

@@ -170,7 +170,7 @@ def test_sweep_over_profiles(loaded, tmp_path):
     ],
 )
 def test_link_has_the_curve_of_the_profile(name, snr_db, label):
-    numbers = {"snr-db": str(snr_db), "packets": "2000"}
+    numbers = {"snr-db": snr_db, "packets": 2000}
     options = LinkOptions(
         None, (f"radio.profile={name}",), fading="rician:6", arq="selective_repeat", numbers=numbers
     )

@@ -66,7 +66,7 @@ def test_mean_airtime_of_a_broadcast():
 
 
 def test_simulated_link_has_the_outage_probability():
-    numbers = {"snr-db": "8", "packets": "4000"}
+    numbers = {"snr-db": 8, "packets": 4000}
     options = LinkOptions(modulation="shannon", fading="rician:6", numbers=numbers)
     point = measure_point(set_up(options).curves[0].benches[0])
     assert point.per_low < outage("rician", 2, 10**0.8) < point.per_high
