@@ -11,10 +11,10 @@ from pathlib import Path
 from benchmarks.support.goals import Goal, judge
 from benchmarks.support.measuring import latency, measuring
 from coordinator.control.interrupt import Interrupt
-from hearsay.bench.cases import Options, parse_request
 from hearsay.bench.containers import IMAGES, require_docker
 from hearsay.bench.program import output_of
 from hearsay.bench.record import over_local
+from hearsay.bench.request import Options, parse_request
 
 GOAL = 1.25
 """Largest ratio of the median round in containers to that of the local run."""

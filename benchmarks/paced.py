@@ -13,10 +13,10 @@ from benchmarks.support.goals import Goal, judge
 from benchmarks.support.measuring import measuring
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.scripts.user_script import UserScript
-from hearsay.bench.cases import WARMUP_ROUNDS, Options
+from hearsay.bench.cases import WARMUP_ROUNDS
 from hearsay.bench.containers import build_images, require_containers, run_in_containers
-from hearsay.bench.custom_file import file_request
 from hearsay.bench.period import channel_wall_s
+from hearsay.bench.request import Options, parse_request
 
 PACKET_LOSSES = (0.05, 0.3)
 STEP_WALL_S = 0.1
@@ -61,8 +61,11 @@ def main() -> None:
 
 def _measure(loss: float, rounds: int, folder: Path, interrupt: Interrupt) -> Iterator[Goal]:
     script = UserScript(("python", "train.py", str(rounds)), folder)
-    options = Options("", "", "", "", str(rounds), "1", compose=True)
-    request = file_request(folder / "network.toml", [f"radio.packet_loss={loss}"], options, script)
+    file, overrides = folder / "network.toml", [f"radio.packet_loss={loss}"]
+    options = Options(
+        "", "", "", "", str(rounds), "1", compose=True, file=file, script=script, overrides=overrides
+    )
+    request = parse_request(options)
     require_containers(request, interrupt)
     build_images(request, folder, interrupt)
     [(case, wanted)] = request.experiments.items()

@@ -20,9 +20,10 @@ from benchmarks.support.checkouts import (
 from benchmarks.support.goals import Goal, Result, TimeRatio, judge
 from benchmarks.support.measuring import latency, measuring
 from coordinator.control.interrupt import Interrupt
-from hearsay.bench.cases import WARMUP_ROUNDS, Case, Options, Request, parse_request, settings
+from hearsay.bench.cases import WARMUP_ROUNDS, Case, Request, settings
 from hearsay.bench.latency import measure_limits
 from hearsay.bench.record import BenchRecord, over_limit
+from hearsay.bench.request import Options, parse_request
 
 GOALS = {
     ("100k", "zmq", "ideal"): 1.5,

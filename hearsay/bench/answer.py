@@ -1,8 +1,7 @@
 """What `hearsay bench latency` prints: the measured times, the bottleneck, and any prediction."""
 
-from collections.abc import Callable, Collection, Iterable, Sequence
-from functools import partial
-from math import isnan
+from collections.abc import Sequence
+from math import isnan, nan
 from statistics import median
 
 from rich import box
@@ -10,22 +9,12 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from hearsay.bench.bottleneck import (
-    BETTER_MOMENTUM,
-    PARTS,
-    bottleneck,
-    channel_share,
-    evaluation_share,
-    has_high_momentum,
-    share,
-    slowest,
-)
-from hearsay.bench.cases import Case
+from hearsay.bench.bottleneck import PARTS, bottleneck, channel_share, evaluation_share, share, slowest
 from hearsay.bench.latency import PICTURE, Bench
 from hearsay.bench.period import misses_checkpoints
 from hearsay.bench.prediction import OVERLAP
 from hearsay.bench.record import BenchRecord, CaseRecord, Prediction, middle, over_limit
-from hearsay.bench.table import LOCK_MARK, LOCK_NOTE, milliseconds, or_dash, print_details
+from hearsay.bench.table import LOCK_MARK, LOCK_NOTE, Row, filled, milliseconds, or_dash, print_details
 from protocol.wording import count, duration
 
 MIN_CHECKPOINTS_SHARE = 0.005
@@ -53,19 +42,15 @@ def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: 
     if any(case.bound_by_interpreter_lock for case in record.cases) and not details:
         console.print(Text(LOCK_NOTE))
     console.print()
-    varying = _varying(record)
-    label = partial(_label, varying=varying)
     if not record.is_built_in:  # built-in cases have one step in a round, and nothing between rounds
-        console.print(Text(PERIOD_TITLE), period_table(record, ", ".join(varying), label))
+        console.print(Text(PERIOD_TITLE), period_table(record))
         for note in _period_notes(record, made):
             console.print(Text(note))
         console.print()
     console.print(Text(sentence(record, made)))
     if record.link:
-        heading = f"Predicted, not measured, for {record.link}"
         console.print()
-        high_momentum = [case for case, one in made.request.experiments.items() if has_high_momentum(one)]
-        console.print(Text(heading), prediction_table(record, ", ".join(varying), label, high_momentum))
+        console.print(Text(f"Predicted, not measured, for {record.link}"), prediction_table(record))
         console.print(Text(PREDICTION_NOTE))
     lines = [f"figure: {made.folder / PICTURE}", f"data: {made.record_file}"]
     if made.interrupt.count:
@@ -90,24 +75,19 @@ def title(record: BenchRecord) -> str:
 
 def answer_table(record: BenchRecord) -> Table:
     """Return a table with a row for each case, which begins with the traits in which the cases differ."""
-    varying = _varying(record)
-    parts = dict(PARTS)
-    if all(share(case, PARTS["checkpoints"]) < MIN_CHECKPOINTS_SHARE for case in record.cases):
-        del parts["checkpoints"]
-    headers = ["median\n(ms)", "p95\n(ms)", *parts]
-    if record.is_built_in:
-        is_on_gpus = any(case.case.needs_gpus for case in record.cases)
-        headers.append("vs CPU\nbaseline" if is_on_gpus else "vs\nbaseline")
-    table = plain_table([", ".join(varying)] if varying else [], headers)
-    for case in record.cases:
-        cells = [_label(case, varying)] if varying else []
-        cells.append(milliseconds(middle(case, lambda m: m.all_devices.round.p50)))
-        cells.append(milliseconds(middle(case, lambda m: m.all_devices.round.p95)))
-        cells += [f"{share(case, stages):.0%}" for stages in parts.values()]
-        if record.is_built_in:
-            cells.append(or_dash(over_limit(record, case, "baseline_wall_s"), ".2f"))
-        table.add_row(*map(Text, cells))
-    return table
+    has_checkpoints = any(share(case, PARTS["checkpoints"]) >= MIN_CHECKPOINTS_SHARE for case in record.cases)
+    parts = [part for part in PARTS if has_checkpoints or part != "checkpoints"]
+    baseline = "vs CPU\nbaseline" if any(case.case.needs_gpus for case in record.cases) else "vs\nbaseline"
+    rows = [
+        {
+            "median\n(ms)": milliseconds(middle(case, lambda m: m.all_devices.round.p50)),
+            "p95\n(ms)": milliseconds(middle(case, lambda m: m.all_devices.round.p95)),
+            **{part: f"{share(case, PARTS[part]):.0%}" for part in parts},
+            baseline: or_dash(over_limit(record, case, "baseline_wall_s"), ".2f"),
+        }
+        for case in record.cases
+    ]
+    return _table(record, rows, _labels(record))
 
 
 def sentence(record: BenchRecord, made: Bench) -> str:
@@ -163,72 +143,56 @@ def _label(case: CaseRecord, varying: list[str]) -> str:
     return ", ".join(traits[name] for name in varying)
 
 
-def period_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], str]) -> Table:
-    """Return the measured period of each case; key is the header of the labels, and empty for one case."""
-    has_evaluations = any(evaluation_share(case) for case in record.cases)
-    headers = ["period\n(ms)", "per step\n(ms)", *["evaluation"] * has_evaluations]
-    is_paced = any(one.channel_wall_s is not None for case in record.cases for one in case.measurements)
-    headers += [*["channel"] * is_paced, *_total_header(record)]
-    table = plain_table([key] if key else [], headers)
-    for case in record.cases:
-        period_s = middle(case, lambda m: m.usual_period_wall_s)
-        cells = [label(case)] if key else []
-        cells += [milliseconds(period_s), _per_step(case, period_s)]
-        if has_evaluations:
-            cells.append(f"{evaluation_share(case):.0%}")
-        if is_paced:
-            cells.append(f"{channel_share(case):.0%}")
-        if record.planned_rounds:
-            projected_s = middle(case, lambda m: m.projected_wall_s)
-            cells.append("-" if isnan(projected_s) else duration(projected_s))
-        table.add_row(*map(Text, cells))
-    return table
+def _labels(record: BenchRecord) -> list[str]:
+    varying = _varying(record)
+    return [_label(case, varying) for case in record.cases]
 
 
-def prediction_table(
-    record: BenchRecord, key: str, label: Callable[[CaseRecord], str], high_momentum: Collection[Case] = ()
-) -> Table:
-    """Return the predicted period of each case, and below it those with other settings.
+def period_table(record: BenchRecord) -> Table:
+    """Return the measured period of each case."""
+    rows = [
+        _period_cells(case, middle(case, lambda m: m.usual_period_wall_s))
+        | {"evaluation": or_dash(evaluation_share(case) or None, ".0%")}
+        | {"channel": or_dash(channel_share(case) or None, ".0%")}
+        | _total_cell(record, middle(case, lambda m: m.projected_wall_s))
+        for case in record.cases
+    ]
+    return _table(record, rows, _labels(record))
 
-    high_momentum: the cases that should also lower their outer momentum if they overlap.
-    """
-    headers = ["period\n(ms)", "per step\n(ms)", "link", *_total_header(record)]
-    table = plain_table([key], headers)
-    for case in record.cases:
+
+def prediction_table(record: BenchRecord) -> Table:
+    """Return the predicted period of each case, and below it those with other settings."""
+    rows, labels = [], []
+    for case, label in zip(record.cases, _labels(record), strict=True):
         repeats: dict[str, list[Prediction]] = {}
         for measurement in case.measurements:
             for prediction in measurement.predictions:
                 # Repeats may suggest other numbers of overlapped steps, which share a row.
                 change = OVERLAP if prediction.override.startswith(OVERLAP) else prediction.override
                 repeats.setdefault(change, []).append(prediction)
-        for found in repeats.values():
-            override = found[-1].override
-            if override.startswith(OVERLAP) and case.case in high_momentum:
-                override += f"\n  {BETTER_MOMENTUM.replace(' ', '')}"
-            period_s = median(one.period_wall_s for one in found)
-            cells = [f"  {override}" if override else label(case) or "unchanged"]
-            cells += [milliseconds(period_s), _per_step(case, period_s)]
-            cells.append(f"{median(one.link_wall_s / one.period_wall_s for one in found):.0%}")
-            if record.planned_rounds:
-                cells.append(duration(median(one.projected_wall_s or 0.0 for one in found)))
-            table.add_row(*map(Text, cells))
-    return table
+        for change, found in repeats.items():
+            labels.append(f"  {found[-1].override}" if change else label or "unchanged")
+            row = _period_cells(case, median(one.period_wall_s for one in found))
+            row["link"] = f"{median(one.link_wall_s / one.period_wall_s for one in found):.0%}"
+            rows.append(row | _total_cell(record, median(one.projected_wall_s or nan for one in found)))
+    return _table(record, rows, labels)
 
 
-def plain_table(keys: Iterable[str], headers: Sequence[str]) -> Table:
-    """Return an empty table with columns of text, and then columns of numbers."""
+def _table(record: BenchRecord, rows: Sequence[Row], labels: Sequence[str]) -> Table:
+    """Return a table whose rows begin with labels, which may fold; its numbers do not."""
+    key = ", ".join(_varying(record))
     table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
-    for key in keys:
-        table.add_column(key, overflow="fold")
-    for header in headers:
-        table.add_column(header, justify="right", no_wrap=True)
+    filled(table, [{key: label} | row for label, row in zip(labels, rows, strict=True)], left=[key])
+    for column in table.columns:
+        column.overflow, column.no_wrap = "fold", column.header != key
     return table
 
 
-def _total_header(record: BenchRecord) -> list[str]:
-    rounds = record.planned_rounds
-    return [f"{rounds:,} round{'s' * (rounds > 1)}\n(projected)"] if rounds else []
+def _period_cells(case: CaseRecord, period_s: float) -> Row:
+    step_s = period_s / middle(case, lambda m: m.local_steps or None)
+    return {"period\n(ms)": milliseconds(period_s), "per step\n(ms)": milliseconds(step_s)}
 
 
-def _per_step(case: CaseRecord, period_s: float) -> str:
-    return milliseconds(period_s / middle(case, lambda m: m.local_steps or None))
+def _total_cell(record: BenchRecord, total_s: float) -> Row:
+    header = f"{count(record.planned_rounds or 0, 'round')}\n(projected)"
+    return {header: "-" if isnan(total_s) else duration(total_s)}

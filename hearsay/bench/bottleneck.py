@@ -4,14 +4,15 @@ A remedy must shorten the time per local step. Fewer steps or smaller batches wo
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from statistics import median
 from typing import NamedTuple
 
 from coordinator.results.summary.evaluation_cost import EVALUATE_LESS, longest_process_wall_s
-from hearsay.bench.changes import changed
+from hearsay.bench.cases import changed
 from hearsay.bench.record import BenchRecord, CaseRecord, Measurement, Times, middle
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.recipe_rules import DELAYED_MOMENTUM
 from protocol.experiment.workers import worker_size
 
 PARTS = {
@@ -27,12 +28,6 @@ HEALTHY_SHARE = 1 / 2
 """A run that trains for more than this share of its time is healthy."""
 BUSY_SHARE = 2 / 3
 """Share of all cores' time that the devices must use for the cores to be their bottleneck."""
-BETTER_MOMENTUM = f"aggregation.outer_momentum = {DELAYED_MOMENTUM}"
-
-
-def has_high_momentum(experiment: Experiment) -> bool:
-    """Say whether the outer momentum would amplify the delay of an overlapped exchange."""
-    return experiment.correction == "outer" and experiment.aggregation.outer_momentum > DELAYED_MOMENTUM
 
 
 class _Remedy(NamedTuple):
@@ -103,7 +98,8 @@ def bottleneck(
     for remedy in remedies:
         if not remedy.override:
             return Verdict(f"{finding}; {remedy.text}", is_healthy)
-        if changed(experiment, remedy.override):
+        with suppress(BadInput):
+            changed(experiment, [remedy.override])
             where = "in your own experiment, " if is_built_in else ""  # built-in cases take no --set
             return Verdict(f"{finding}; {where}{remedy.text}", is_healthy)
     return Verdict(finding, is_healthy)
@@ -154,8 +150,7 @@ def _diagnose(case: CaseRecord, experiment: Experiment, num_cores: int | None) -
     remedies = [_less_often(experiment)]
     if num_cores is None and not experiment.overlap_steps:  # only a real link leaves the processor idle
         override = f"aggregation.overlap_steps={experiment.training.nominal_local_steps}"
-        momentum = f", with {BETTER_MOMENTUM}" * has_high_momentum(experiment)
-        remedies.insert(0, _Remedy(f"set aggregation.overlap_steps to train meanwhile{momentum}", override))
+        remedies.insert(0, _Remedy("set aggregation.overlap_steps to train meanwhile", override))
     return _Diagnosis(f"waiting takes {takes}, for other devices and their messages", remedies)
 
 

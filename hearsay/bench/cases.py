@@ -2,20 +2,16 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import product
 from pathlib import Path
 from typing import Literal, TypeAlias, get_args
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.launch.scripts.user_script import UserScript
+from coordinator.results.models import Strict
 from hearsay.bench.link import Link
-from hearsay.bench.models import NUM_FEATURES, QUICKSTART, hidden_layers, parse_params
+from hearsay.bench.models import NUM_FEATURES, QUICKSTART, hidden_layers
 from hearsay.deploy.compose_input import ComposeInput
-from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
-from protocol.experiment.files.methods import METHODS
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.resolve import parse
 from protocol.experiment.files.toml_file import dump
@@ -25,16 +21,12 @@ from protocol.experiment.sections.radio import Radio
 WARMUP_ROUNDS = 5
 """Rounds at the start of a run that are not counted. In the first one sockets connect and torch sets up its
 caches; in the next ones buffers are touched for the first time."""
-MIN_DEVICES, MAX_DEVICES = 3, 1024
-"""A ring has at least three devices, and each device of the baseline needs two different neighbours."""
-MIN_ROUNDS = 2
-MAX_ROUNDS, MAX_REPEATS = 100_000, 1000
 PATIENCE_WALL_S = 600.0
 """Timeout of devices that wait for each other. It is long, because a slow device on a busy host is a result
 and not a fault."""
 SNR_DB = 13.2
 """SNR at which QPSK loses 1 % of packets of 512 bytes."""
-_TRANSPORTS: dict[str, Table] = {
+TRANSPORTS: dict[str, Table] = {
     "zmq": {"kind": "zmq", "shared_memory": True},
     "memory": {"kind": "memory"},
     "gloo": {"kind": "gloo", "shared_memory": False},
@@ -42,17 +34,12 @@ _TRANSPORTS: dict[str, Table] = {
     "tcp": {"kind": "zmq", "shared_memory": False},
 }
 """The settings for each value of `--transport`. With shared memory, gloo would carry only headers."""
-TRANSPORTS = tuple(_TRANSPORTS)
 RADIOS: tuple[str, ...] = get_args(Radio.model_fields["kind"].annotation)
-_GPUS = {"cpu": "none", "gpu": "all"}
-"""The value of `resources.gpus` for each value of `--processor`."""
 Launch: TypeAlias = Literal["local", "compose"]
 
 
-class Size(BaseModel):
+class Size(Strict):
     """What the baseline depends on: the number of devices on a ring, and the size of their model."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     devices: int
     params: str
@@ -100,52 +87,6 @@ class Case(Size):
 
 
 @dataclass(frozen=True)
-class Options:
-    """Options as typed. Each has one or several values separated by commas; rounds and repeats have one."""
-
-    devices: str
-    params: str
-    transport: str
-    radio: str
-    rounds: str
-    repeats: str
-    compose: bool = False
-    method: str = ""
-    processor: str = ""
-    base_image: str = ""
-    mounts: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True)
-class Choice:
-    """One value of each option that applies to any experiment; empty if the option was not given."""
-
-    devices: str
-    method: str
-    processor: str
-    transport: str
-    radio: str
-
-    @property
-    def flags(self) -> str:
-        """The options that choose only this combination."""
-        return " ".join(f"--{option} {value}" for option, value in vars(self).items() if value)
-
-    @property
-    def overrides(self) -> tuple[str, ...]:
-        """The settings for which the options stand, as `KEY=VALUE`."""
-        transport = _TRANSPORTS.get(self.transport, {})
-        values = {
-            "devices": self.devices,
-            "method": self.method,
-            "resources.gpus": _GPUS.get(self.processor),
-            **{f"transport.{key}": str(value).lower() for key, value in transport.items()},
-            "radio.kind": self.radio,
-        }
-        return tuple(f"{key}={value}" for key, value in values.items() if value)
-
-
-@dataclass(frozen=True)
 class Request:
     """The cases to measure, with the number of rounds and repeats."""
 
@@ -189,65 +130,6 @@ class Step:
     what: Case | Size
 
 
-def parse_request(options: Options) -> Request:
-    """Return the request for built-in cases; raises BadInput."""
-    for option in ("devices", "radio"):
-        _several(option, getattr(options, option))  # they have no file to fall back on
-    sizes = [parse_params(text) for text in _several("params", options.params)]
-    if len(set(sizes)) < len(sizes):
-        raise BadInput(f"--params {options.params}: list each size only once")
-    cases = tuple(
-        Case(
-            devices=int(choice.devices),
-            params=params,
-            transport=choice.transport,
-            radio=choice.radio,
-            launcher=launcher,
-            method=choice.method,
-            processor=choice.processor,
-        )
-        for params in sizes
-        for choice in choices(options, min_devices=MIN_DEVICES)
-        for launcher in launchers(compose=options.compose)
-    )
-    rounds, repeats = parse_counts(options.rounds, options.repeats)
-    return Request({case: experiment(case, WARMUP_ROUNDS + rounds) for case in cases}, rounds, repeats)
-
-
-def choices(options: Options, *, min_devices: int) -> list[Choice]:
-    """Return all combinations of the options, except for nccl on CPUs; raises BadInput."""
-    devices = [""]
-    if options.devices:
-        texts = _several("devices", options.devices)
-        hint = " for the built-in ring; for fewer, name an experiment file or a script"
-        devices = [str(_whole("devices", text, min_devices, MAX_DEVICES, if_few=hint)) for text in texts]
-    if len(set(devices)) < len(devices):
-        raise BadInput(f"--devices {options.devices}: list each number only once")
-    transports = _chosen("transport", options.transport, TRANSPORTS)
-    processors = _chosen("processor", options.processor, tuple(_GPUS))
-    if "nccl" in transports and processors == ["cpu"]:
-        raise BadInput("--transport nccl: needs GPUs; use --processor gpu, or another transport")
-    combinations = product(
-        devices,
-        _chosen("method", options.method, tuple(METHODS)),
-        processors,
-        transports,
-        _chosen("radio", options.radio, RADIOS),
-    )
-    found = [Choice(*values) for values in combinations]
-    return [choice for choice in found if (choice.transport, choice.processor) != ("nccl", "cpu")]
-
-
-def parse_counts(rounds: str, repeats: str) -> tuple[int, int]:
-    """Parse `--rounds` and `--repeats`; raises BadInput."""
-    return _whole("rounds", rounds, MIN_ROUNDS, MAX_ROUNDS), _whole("repeats", repeats, 1, MAX_REPEATS)
-
-
-def launchers(*, compose: bool) -> tuple[Launch, ...]:
-    """Return the launchers of each case: containers are measured beside a local run."""
-    return ("local", "compose") if compose else ("local",)
-
-
 def order(request: Request) -> list[Step]:
     """Return all steps of all repeats: each baseline just before its cases, every other repeat in reverse.
 
@@ -268,11 +150,14 @@ def experiment(case: Case, rounds: int) -> Experiment:
     """Return the experiment of a case; raises BadInput."""
     source = f"hearsay bench: {case}"
     plain = parse(settings(case, rounds), source=source)
-    if not case.method:
-        return plain
-    table = parse_toml(dump(plain))  # without settings that have no effect, which a file may not have
     overrides = [f"method={case.method}", f"radio.kind={case.radio}"]  # the radio outranks a method's own
-    return with_overrides(table, overrides, source=source, tell=lambda _: None)
+    return changed(plain, overrides, source) if case.method else plain
+
+
+def changed(wanted: Experiment, overrides: Sequence[str], source: str = "hearsay bench") -> Experiment:
+    """Return an experiment with other settings, each given as `KEY=VALUE`; raises BadInput."""
+    table = parse_toml(dump(wanted))  # without settings that have no effect, which a file may not have
+    return with_overrides(table, overrides, source=source, folder=Path(wanted.folder), tell=lambda _: None)
 
 
 def settings(case: Case, rounds: int) -> Table:
@@ -305,7 +190,7 @@ def settings(case: Case, rounds: int) -> Table:
         "aggregation": {"correction": "none"},  # as the baseline
         "graph": {"kind": "ring"},
         "radio": radio,
-        "transport": _TRANSPORTS[case.transport],
+        "transport": TRANSPORTS[case.transport],
         "resources": {"gpus": "all" if case.needs_gpus else "none"},
         "runtime": {
             "liveness_wall_s": PATIENCE_WALL_S,
@@ -313,35 +198,3 @@ def settings(case: Case, rounds: int) -> Table:
             "checkpoint_every": 0,
         },
     }
-
-
-def _several(option: str, text: str) -> list[str]:
-    words = [word.strip() for word in text.split(",")]
-    if not all(words):
-        raise BadInput(f"--{option} {text}: expected values separated by commas")
-    return words
-
-
-def _chosen(option: str, text: str, known: Sequence[str]) -> list[str]:
-    if not text:
-        return [""]
-    words = _several(option, text)
-    for word in words:
-        if word not in known:
-            meant = "gpu" if word == "cuda" else word  # by its letters, cpu would be nearer
-            raise BadInput(f"--{option} {word}: unknown value; {nearest(meant, known)}")
-    if len(set(words)) < len(words):
-        raise BadInput(f"--{option} {text}: list each value only once")
-    return words
-
-
-def _whole(option: str, text: str, least: int, most: int, *, if_few: str = "") -> int:
-    """Parse a whole number in a range; if_few: the end of the message for a positive number below it."""
-    try:
-        number = int(text)
-    except ValueError:
-        number = -1
-    if not least <= number <= most:
-        hint = if_few if 0 < number < least else ""
-        raise BadInput(f"--{option} {text}: expected a whole number from {least} to {most:,}{hint}")
-    return number

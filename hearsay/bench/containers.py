@@ -22,8 +22,8 @@ from coordinator.results.history.history import history
 from coordinator.results.log.event_log import has_log, read_events
 from coordinator.results.outcome import Outcome, read_summary
 from hearsay.bench.cases import Request
-from hearsay.bench.custom_file import NETWORK, NETWORK_FILE
 from hearsay.bench.program import output_of
+from hearsay.bench.request import NETWORK, NETWORK_FILE
 from hearsay.deploy.build_context import BuildContext
 from hearsay.deploy.compose import FURTHER_ARGUMENTS, create_folders, render_compose
 from hearsay.deploy.compose_input import ComposeInput, escaped

@@ -27,8 +27,7 @@ from coordinator.results.figures.drawing import (
     save_whole,
 )
 from hearsay.bench.bottleneck import share
-from hearsay.bench.record import BenchRecord, CaseRecord, middle
-from hearsay.bench.rounds import shown_stages
+from hearsay.bench.record import BenchRecord, CaseRecord, middle, shown_stages
 
 PLOTTED_LIMITS: dict[str, tuple[str, Dash]] = {
     "baseline_wall_s": ("baseline", "-"),

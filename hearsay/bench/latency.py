@@ -1,10 +1,9 @@
-"""`hearsay bench latency`: runs all steps in turn, and saves the record after each."""
+"""Runs all steps of a benchmark in turn, and saves the record after each."""
 
 import json
 import os
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from importlib.metadata import version
@@ -13,24 +12,17 @@ from pathlib import Path
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.fork_server import warm_up
 from coordinator.launch.launcher import Launcher
+from coordinator.launch.scripts.launcher import ScriptLauncher
 from coordinator.results.folder.machine import describe_machine, describe_versions
 from coordinator.run import HERE
 from hearsay.bench.cases import WARMUP_ROUNDS, Case, Request, Size, Step, order
-from hearsay.bench.measure import (
-    RunMeasurement,
-    cold_startup_wall_s,
-    measure_containers,
-    measure_run,
-    measure_script,
-    measure_script_in_containers,
-)
+from hearsay.bench.measure import RunMeasurement, cold_startup_wall_s, measure_containers, measure_run
 from hearsay.bench.models import PARAMS, hidden_layers
 from hearsay.bench.prediction import predict
 from hearsay.bench.program import output_of
 from hearsay.bench.record import RECORD, BenchRecord, CaseRecord, Environment, Limits, SizeRecord, write
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
-from protocol.host.extras import require_torch
 from protocol.host.system import busy_cores, num_cores, total_memory_bytes
 from protocol.wording import name_devices
 
@@ -53,29 +45,6 @@ class Bench:
     def record_file(self) -> Path:
         """Path of the record."""
         return self.folder / RECORD
-
-
-@contextmanager
-def bench_folder(out: Path | None) -> Iterator[Path]:
-    """Create the output folder (default: `runs/bench-latency-<time>`); remove it again if it stays empty.
-
-    Raises BadInput if the folder is not empty or cannot be created, or if no device could run.
-    """
-    require_torch()
-    path = out or Path("runs") / f"bench-latency-{datetime.now():%Y%m%d-%H%M%S}"
-    try:
-        path = path.resolve()
-        was_there = path.is_dir()
-        if was_there and any(path.iterdir()):
-            raise BadInput(f"--out {path}: the folder is not empty; name a new one")
-        path.mkdir(parents=True, exist_ok=True)
-    except (OSError, RuntimeError, ValueError) as error:
-        raise BadInput(f"--out {path}: cannot be created ({error})") from error
-    try:
-        yield path
-    finally:
-        if not was_there and not any(path.iterdir()):
-            path.rmdir()
 
 
 def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
@@ -114,13 +83,10 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
             note(step)
     except Interrupted:
         pass
-    except RunError as error:
+    except (BadInput, RunError) as error:
         kept = f"; earlier measurements are in {bench.record_file}" if record.cases else ""
-        raise RunError(f"{step.what}: {error}{kept}") from error
-    except BadInput as error:
-        if not record.cases:
-            raise
-        raise BadInput(f"{step.what}: {error}; earlier measurements are in {bench.record_file}") from error
+        kind = BadInput if isinstance(error, BadInput) else RunError
+        raise kind(f"{step.what}: {error}{kept}") from error
     return record
 
 
@@ -145,19 +111,12 @@ def _measured(bench: Bench, record: BenchRecord, step: Step) -> BenchRecord:
 
 
 def _measure_case(bench: Bench, case: Case, repeat: int) -> RunMeasurement:
-    wanted, folder, interrupt = bench.request.experiments[case], bench.folder, bench.interrupt
+    request, folder, interrupt = bench.request, bench.folder, bench.interrupt
+    wanted, source, rounds = request.experiments[case], request.sources.get(case), request.rounds
     if case.launcher == "compose":
-        source = bench.request.sources.get(case)
-        if source and source.script:
-            rounds = bench.request.rounds
-            return measure_script_in_containers(
-                wanted, source, folder, rounds=rounds, repeat=repeat, interrupt=interrupt
-            )
-        return measure_containers(wanted, source, folder, repeat=repeat, interrupt=interrupt)
-    if script := bench.request.script:
-        rounds = bench.request.rounds
-        return measure_script(wanted, script, folder, rounds=rounds, repeat=repeat, interrupt=interrupt)
-    return measure_run(wanted, folder, repeat=repeat, interrupt=interrupt, launcher=bench.launcher)
+        return measure_containers(wanted, source, folder, repeat=repeat, interrupt=interrupt, rounds=rounds)
+    launcher = ScriptLauncher(request.script, is_one_of_many=True) if request.script else bench.launcher
+    return measure_run(wanted, folder, repeat=repeat, interrupt=interrupt, launcher=launcher, rounds=rounds)
 
 
 def _projected(measured: RunMeasurement, wanted: Experiment, record: BenchRecord) -> RunMeasurement:

@@ -2,8 +2,7 @@
 
 import re
 
-from pydantic import BaseModel, ConfigDict
-
+from coordinator.results.models import Strict
 from protocol.errors import BadInput
 
 _RATES = {"kbit": 1e3, "mbit": 1e6, "gbit": 1e9}
@@ -18,10 +17,8 @@ WIRE_BYTES_PER_BYTE = (1514 + 66 / 2) / 1448
 """An Ethernet frame of 1,514 bytes carries 1,448, and TCP acknowledges every second one with 66 bytes."""
 
 
-class Link(BaseModel):
+class Link(Strict):
     """A lossless network in which each device has its own host."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     rate_bits_per_s: float
     """Of each host, in each direction; all its connections share it."""

@@ -2,32 +2,33 @@
 
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
+import numpy as np
+
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.launcher import Launcher
-from coordinator.launch.scripts.launcher import ScriptLauncher
-from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Died, Finished
 from coordinator.results.outcome import Outcome
 from coordinator.results.summary.pacing import missed_deadlines
 from coordinator.run import HERE, run
-from hearsay.bench.cases import MIN_ROUNDS, WARMUP_ROUNDS
+from hearsay.bench.cases import WARMUP_ROUNDS
 from hearsay.bench.containers import run_in_containers
-from hearsay.bench.period import channel_wall_s, period_of
+from hearsay.bench.period import after_warmup, channel_wall_s, period_of
 from hearsay.bench.probe import Probe
-from hearsay.bench.record import Measurement
-from hearsay.bench.rounds import after_warmup, times
+from hearsay.bench.record import STAGES, Measurement, Quantiles, Times
+from hearsay.bench.request import MIN_ROUNDS
 from hearsay.bench.traffic import Traffic, traffic_of
 from hearsay.deploy.compose_input import ComposeInput
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.benchmarking import benchmarking
+from protocol.wire.messages.from_device import Report
 
 GRACE_WALL_S = 600.0
 """Time for a stopped script to reach its next step, and then again to end; it may be saving a large model."""
@@ -44,34 +45,27 @@ class RunMeasurement:
 
 
 def measure_run(
-    wanted: Experiment, folder: Path, *, repeat: int, interrupt: Interrupt, launcher: Launcher = HERE
+    wanted: Experiment,
+    folder: Path,
+    *,
+    repeat: int,
+    interrupt: Interrupt,
+    launcher: Launcher = HERE,
+    rounds: int = 0,
 ) -> RunMeasurement:
     """Run an experiment once, in a temporary run folder below folder; its first rounds are the warm-up.
 
-    Raises Interrupted, or RunError if the run failed, lost a device or missed a frame.
+    rounds: those to measure, after which scripts are stopped; by default all others of the experiment.
+    Raises Interrupted, BadInput if a script ends earlier, or RunError if the times are not valid.
     """
-    probe = Probe(wanted, sees_devices=launcher.starts_devices)
+    rounds = rounds or wanted.rounds - WARMUP_ROUNDS
+    probe = Probe(wanted, sees_devices=launcher.starts_devices, num_rounds=WARMUP_ROUNDS + rounds)
+    stop = _Stop(interrupt, probe) if wanted.has_script else interrupt
     with run_folder(folder) as place, benchmarking():
-        outcome = run(wanted, place, lambda: nullcontext(probe), interrupt, launcher)
-        _require_valid(outcome)
-        _require_no_loss(outcome, probe)
-        return _read(outcome, wanted, probe, repeat, wanted.rounds - WARMUP_ROUNDS)
-
-
-def measure_script(
-    wanted: Experiment, script: UserScript, folder: Path, *, rounds: int, repeat: int, interrupt: Interrupt
-) -> RunMeasurement:
-    """Like measure_run, with copies of a script, which are stopped after the warm-up and so many rounds.
-
-    Raises BadInput if the script ends earlier.
-    """
-    probe = Probe(wanted, num_rounds=WARMUP_ROUNDS + rounds)
-    launcher = ScriptLauncher(script, is_one_of_many=True)
-    with run_folder(folder) as place, benchmarking():
-        outcome = run(wanted, place, lambda: nullcontext(probe), _Stop(interrupt, probe), launcher)
-        if interrupt.count and not probe.has_all_rounds:
+        outcome = run(wanted, place, lambda: nullcontext(probe), stop, launcher)
+        if interrupt.count and not (wanted.has_script and probe.has_all_rounds):
             raise Interrupted
-        _require_all_rounds(outcome, probe, rounds)
+        _require_valid(outcome, probe, rounds)
         return _read(outcome, wanted, probe, repeat, rounds)
 
 
@@ -91,17 +85,23 @@ class _Stop(Interrupt):
         return 0.0 if self._interrupt.count else GRACE_WALL_S
 
 
-def _require_no_loss(outcome: Outcome, probe: Probe) -> None:
-    """Raise RunError if a device was lost, even if it has returned, which the summary does not count."""
-    if isinstance(end := probe.early_end, Died):
-        raise RunError(
-            f"device {end.device} was lost ({end.reason}), so the times are not valid; see the logs in "
-            f"{outcome.folder}"
-        )
+def _require_valid(outcome: Outcome, probe: Probe, rounds: int) -> None:
+    """Raise BadInput if a script lacks measured rounds, and RunError if the times are not valid."""
+    if outcome.experiment.has_script:
+        _require_script_rounds(probe, rounds)
+    reports = [report for device in after_warmup(outcome.history, WARMUP_ROUNDS, rounds) for report in device]
+    if isinstance(end := probe.early_end, Died):  # also if it has returned
+        reason = f"device {end.device} was lost ({end.reason})"
+    elif not probe.is_complete:
+        reason = "a device has left the run"
+    elif any(report.is_out_of_step for report in reports):
+        reason = "the host did not deliver all frames"
+    else:
+        return
+    raise RunError(f"{reason}, so its times are not valid; see the logs in {outcome.folder}")
 
 
-def _require_all_rounds(outcome: Outcome, probe: Probe, rounds: int) -> None:
-    """Raise BadInput if a script lacks measured rounds, and RunError if its times are not valid."""
+def _require_script_rounds(probe: Probe, rounds: int) -> None:
     if probe.first_round:
         raise BadInput(
             f"the script continues from a checkpoint, at round {probe.first_round}; move it away, or keep "
@@ -116,31 +116,18 @@ def _require_all_rounds(outcome: Outcome, probe: Probe, rounds: int) -> None:
             f"--rounds {rounds}: the script of device {end.device} ends after {end.rounds} rounds, and the "
             f"warm-up takes {WARMUP_ROUNDS}; {remedy}"
         )
-    _require_no_loss(outcome, probe)
-    reports = [report for device in after_warmup(outcome.history, WARMUP_ROUNDS, rounds) for report in device]
-    if not probe.is_complete:
-        reason = "a script has left the run early"
-    elif any(report.is_out_of_step for report in reports):
-        reason = "the host did not deliver all frames"
-    else:
-        return
-    raise RunError(f"{reason}, so the times are not valid; see the logs in {outcome.folder}")
 
 
 def measure_containers(
-    wanted: Experiment, source: ComposeInput | None, folder: Path, *, repeat: int, interrupt: Interrupt
+    wanted: Experiment,
+    source: ComposeInput | None,
+    folder: Path,
+    *,
+    repeat: int,
+    interrupt: Interrupt,
+    rounds: int,
 ) -> RunMeasurement:
-    """Like measure_run, in a compose cluster; source: the user's file, if the experiment has one."""
-    with run_folder(folder) as place:
-        outcome = run_in_containers(wanted, source, place, interrupt)
-        _require_valid(outcome)
-        return _read(outcome, wanted, None, repeat, wanted.rounds - WARMUP_ROUNDS)
-
-
-def measure_script_in_containers(
-    wanted: Experiment, source: ComposeInput, folder: Path, *, rounds: int, repeat: int, interrupt: Interrupt
-) -> RunMeasurement:
-    """Like measure_script, in a Compose cluster, whose log shows when the rounds are complete."""
+    """Like measure_run, in a Compose cluster; source: the user's file or script, if there is one."""
 
     def replay(run_dir: Path) -> Probe:
         probe = Probe(wanted, sees_devices=False, num_rounds=WARMUP_ROUNDS + rounds)
@@ -148,9 +135,10 @@ def measure_script_in_containers(
             probe.show(event)
         return probe
 
+    has_enough = (lambda run_dir: replay(run_dir).is_over) if wanted.has_script else None
     with run_folder(folder) as place:
-        outcome = run_in_containers(wanted, source, place, interrupt, lambda run_dir: replay(run_dir).is_over)
-        _require_all_rounds(outcome, replay(outcome.folder), rounds)
+        outcome = run_in_containers(wanted, source, place, interrupt, has_enough)
+        _require_valid(outcome, replay(outcome.folder), rounds)
         return _read(outcome, wanted, None, repeat, rounds)
 
 
@@ -177,22 +165,6 @@ def run_folder(folder: Path | None) -> Iterator[Path]:
         shutil.rmtree(place, ignore_errors=True)
         raise
     shutil.rmtree(place)
-
-
-def _require_valid(outcome: Outcome) -> None:
-    summary = outcome.summary
-    if summary.how == "stopped":
-        raise Interrupted
-    if summary.devices_lost or summary.frames_missing_wall:
-        raise RunError(
-            f"devices lost: {list(summary.devices_lost)}, frames that the host did not deliver: "
-            f"{summary.frames_missing_wall}; its times are not valid, see the logs in {outcome.folder}"
-        )
-    if summary.devices_left:
-        raise RunError(
-            f"devices {list(summary.devices_left)} left the run, so its times are not valid; "
-            f"see the reason in {outcome.folder}"
-        )
 
 
 def _read(
@@ -237,4 +209,20 @@ def _read(
         summary.num_parameters,
         frame_bytes=outcome.history.started.payload_bytes,
         traffic=traffic_of(outcome.history, rounds),
+    )
+
+
+def quantiles(wall_s: Sequence[float]) -> Quantiles:
+    """Return quantiles and mean of some durations, with linear interpolation."""
+    p50, p95, p99 = np.percentile(wall_s, (50, 95, 99)).tolist()
+    return Quantiles(p50=p50, p95=p95, p99=p99, mean=float(np.mean(wall_s)))
+
+
+def times(reports: Sequence[Report]) -> Times:
+    """Return the quantiles of rounds and of their stages."""
+    return Times(
+        round=quantiles([report.wall_s for report in reports]),
+        stages={
+            stage: quantiles([getattr(report.stages_wall_s, stage) for report in reports]) for stage in STAGES
+        },
     )

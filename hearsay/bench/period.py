@@ -2,13 +2,14 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from math import inf
 from statistics import fmean
 
 from coordinator.results.history.history import History
 from coordinator.results.summary.evaluation_cost import longest_process_wall_s
 from hearsay.bench.cases import WARMUP_ROUNDS
-from hearsay.bench.rounds import after_warmup
 from protocol.experiment.experiment import Experiment
+from protocol.wire.messages.from_device import Report
 
 
 @dataclass(frozen=True)
@@ -23,6 +24,15 @@ class Period:
     """Local steps of a device that trains; 0 if none does."""
     training_wall_s: float
     """The time of these steps."""
+
+
+def after_warmup(run: History, warmup_rounds: int, rounds: float = inf) -> list[list[Report]]:
+    """Return each device's reports of so many rounds after the warm-up."""
+    devices: list[list[Report]] = [[] for _ in range(run.num_devices)]
+    for report in run.reports:
+        if warmup_rounds <= report.round < warmup_rounds + rounds:
+            devices[report.device].append(report)
+    return devices
 
 
 def period_of(run: History, experiment: Experiment, rounds: int) -> Period:

@@ -1,9 +1,8 @@
 """Predicts a measured run on the link of `--link`: as it is, with overlap, and with compression."""
 
-from collections.abc import Iterator
 from math import ceil, isfinite
 
-from hearsay.bench.changes import changed
+from hearsay.bench.cases import changed
 from hearsay.bench.link import Link
 from hearsay.bench.record import Measurement, Prediction
 from hearsay.bench.traffic import Traffic
@@ -46,10 +45,12 @@ def predict(
     predictions: list[Prediction] = []
     # Each overlapped step costs some progress, so no more are suggested than the exchange lasts.
     num_steps = ceil(traffic.wall_s(experiment, link) / step_s) if step_s else 0
-    for override, variant in _variants(experiment, min(num_steps, ceil(measured.local_steps or 0))):
+    overlap = f"{OVERLAP}={min(num_steps, ceil(measured.local_steps or 0))}"
+    for override in ("", overlap, *(f"codec.kind={kind}" for kind in CODECS)):
         try:
+            variant = changed(experiment, [override]) if override else experiment
             exchange_s = traffic.recoded(experiment, variant).wall_s(variant, link)
-        except BadInput:  # a codec that does not fit the packets or the model
+        except BadInput:  # the experiment refuses it, or the codec does not fit the packets or the model
             continue
         hidden_s = min(variant.overlap_steps, measured.local_steps or 0) * step_s
         added_s = max(0.0, exchange_s - hidden_s) + traffic.validation_wall_s(experiment, link)
@@ -70,11 +71,3 @@ def _step_wall_s(measured: Measurement) -> float:
     """Return the training time of one local step on the slowest device."""
     train_s = max(device.stages["train"].mean for device in measured.each_device)
     return train_s / measured.local_steps if measured.local_steps else 0.0
-
-
-def _variants(experiment: Experiment, overlap_steps: int) -> Iterator[tuple[str, Experiment]]:
-    """Yield the experiment itself, and then each change that it accepts, with its setting."""
-    yield "", experiment
-    for override in (f"{OVERLAP}={overlap_steps}", *(f"codec.kind={kind}" for kind in CODECS)):
-        if variant := changed(experiment, override):
-            yield override, variant

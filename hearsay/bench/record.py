@@ -15,7 +15,7 @@ from hearsay.bench.cases import Case, Size
 from hearsay.bench.link import Link
 from protocol.errors import BadInput
 from protocol.stored.reading import stored_bench
-from protocol.wire.messages.from_device import Way
+from protocol.wire.messages.from_device import Stages, Way
 from protocol.wording import count
 
 MAX_BASELINE_SPREAD = 0.2
@@ -24,6 +24,7 @@ same program, so its variation is that of the machine; and a comparison should f
 MAX_BUSY_SHARE = 0.4
 """Largest share of the cores that other programs may use; one busy program on two cores exceeds it."""
 
+STAGES = tuple(Stages.model_fields)
 RECORD = "bench.json"
 VERSION: Final = 2
 """Version of the file format."""
@@ -321,6 +322,13 @@ def over_local(record: BenchRecord, case: CaseRecord) -> float | None:
     }
     ratios = [m.all_devices.round.p50 / local_s[m.repeat] for m in case.measurements if m.repeat in local_s]
     return median(ratios) if ratios else None
+
+
+def shown_stages(cases: Sequence[CaseRecord]) -> tuple[str, ...]:
+    """Return the stages to show of some cases; `pace` only if it is more than a hundredth of a round."""
+    measured = [measurement.all_devices for case in cases for measurement in case.measurements]
+    is_paced = any(one.stages["pace"].mean > 0.01 * one.round.mean for one in measured)
+    return tuple(stage for stage in STAGES if is_paced or stage != "pace")
 
 
 def spread(values: Sequence[float]) -> float:

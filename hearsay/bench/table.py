@@ -2,24 +2,25 @@
 
 import shlex
 from collections import Counter
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Container, Sequence
 from math import isnan
 from statistics import median
+from typing import TypeAlias
 
 from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
 
-from coordinator.results.summary.table_parts import left_table
+from coordinator.results.summary.table_parts import add_columns_, left_table
 from coordinator.results.summary.traffic_tables import traffic_tables
-from hearsay.bench.record import BenchRecord, CaseRecord, middle, over_limit, over_local
-from hearsay.bench.rounds import shown_stages
+from hearsay.bench.cases import Case
+from hearsay.bench.record import BenchRecord, CaseRecord, middle, over_limit, over_local, shown_stages
 from hearsay.terminal.wide_tables import fitted
 from protocol.wire.messages.from_device import Way
 
-LIMITS = {"baseline": "baseline_wall_s", "zmq": "zmq_wall_s", "gloo": "gloo_wall_s", "copy": "copy_wall_s"}
-CASE_COLUMNS = ("devices", "params", "transport", "radio")
+Row: TypeAlias = dict[str, str]
+"""The cells of a row by their headers."""
+LIMITS = ("baseline", "zmq", "gloo", "copy")
+TEXT_COLUMNS = ("params", "transport", "radio")
 LOCK_MARK = "*"
 LOCK_NOTE = f"{LOCK_MARK} all devices take turns in one process"
 WIDTH = 200
@@ -31,17 +32,17 @@ def print_details(record: BenchRecord, console: Console) -> None:
     usual_width = console.width
     console.width = max(usual_width, 0 if console.is_terminal else WIDTH)
     for table in bench_tables(record):
-        console.print(*fitted(table, console.width, num_keys=len(CASE_COLUMNS)))
+        console.print(*fitted(table, console.width, num_keys=len(_name(record.cases[0]))))
     console.print(heading(record), soft_wrap=True, highlight=False, markup=False)
     console.width = usual_width
 
 
 def bench_tables(record: BenchRecord) -> list[Table]:
     """Return the tables of a record; numbers are medians over repeats, and traffic is that of the last."""
-    tables = [_without_empty_columns(table) for table in (_rounds_table(record), _costs_table(record))]
+    tables = [_rounds_table(record), _costs_table(record)]
     for case in record.cases:
         if traffic := case.measurements[-1].real_traffic:
-            tables += traffic_tables(traffic, f": {', '.join(_name(case))}; last repeat")
+            tables += traffic_tables(traffic, f": {', '.join(_name(case).values())}; last repeat")
     return tables
 
 
@@ -69,85 +70,70 @@ def heading(record: BenchRecord) -> str:
 
 
 def _rounds_table(record: BenchRecord) -> Table:
-    table = _table("wall-clock time of a round (ms), and medians of its stages")
+    table = left_table(
+        title="wall-clock time of a round (ms), and medians of its stages",
+        caption="spread: how much longer the median round of the slowest repeat is than of the fastest",
+    )
     stages = shown_stages(record.cases)
-    for name in ("p50", "p95", "p99", "spread", *stages, "large payloads"):
-        table.add_column(name, justify="right")
-    for case in record.cases:
-        table.add_row(
-            *_name(case),
-            milliseconds(middle(case, lambda m: m.all_devices.round.p50)),
-            milliseconds(middle(case, lambda m: m.all_devices.round.p95)),
-            milliseconds(middle(case, lambda m: m.all_devices.round.p99)),
-            f"+{case.spread:.0%}" if len(case.measurements) > 1 else "-",
-            *(
-                milliseconds(median(m.all_devices.stages[stage].p50 for m in case.measurements))
-                for stage in stages
-            ),
-            _ways(case),
-        )
-    table.caption = "spread: how much longer the median round of the slowest repeat is than of the fastest"
-    return table
+    return filled(table, [_name(case) | _round_cells(case, stages) for case in record.cases], TEXT_COLUMNS)
+
+
+def _round_cells(case: CaseRecord, stages: Sequence[str]) -> Row:
+    times = [measurement.all_devices for measurement in case.measurements]
+    return {
+        "p50": milliseconds(median(one.round.p50 for one in times)),
+        "p95": milliseconds(median(one.round.p95 for one in times)),
+        "p99": milliseconds(median(one.round.p99 for one in times)),
+        "spread": f"+{case.spread:.0%}" if len(times) > 1 else "-",
+        **{stage: milliseconds(median(one.stages[stage].p50 for one in times)) for stage in stages},
+        "large payloads": _ways(case),
+    }
 
 
 def _costs_table(record: BenchRecord) -> Table:
-    ratios: dict[str, Callable[[CaseRecord], float | None]] = {}
     notes = []
     if any(case.case.launcher == "compose" for case in record.cases):
-        ratios["local"] = partial(over_local, record)
         notes.append("vs local: the median round in containers divided by that of the local run")
     if record.is_built_in:
-        ratios |= {name: partial(over_limit, record, limit=limit) for name, limit in LIMITS.items()}
         notes.append(
             "vs: the median round divided by that of the baseline, and by a raw exchange of the same bytes "
             "over ZeroMQ, over gloo, and as a copy in memory"
         )
-    table = _table(
-        "median round relative to its lower limits, and resource use" if ratios else "resource use"
+    table = left_table(
+        title="median round relative to its lower limits, and resource use" if notes else "resource use",
+        caption="; ".join([*notes, "memory is PSS, CPU time is per round, round trips are between hosts"]),
     )
-    columns = (
-        *(f"vs\n{name}" for name in ratios),
-        "start-up\n(s)",
-        "sent\n(MB/s)",
-        "device\nmemory\n(MB)",
-        "coord.\nmemory\n(MB)",
-    )
-    for name in (*columns, "device\nCPU\n(ms)", "coord.\nCPU\n(ms)", "round\ntrip\n(ms)"):
-        table.add_column(name, justify="right")
-    for case in record.cases:
-        table.add_row(
-            *_name(case),
-            *(or_dash(ratio(case), ".2f") for ratio in ratios.values()),
-            f"{middle(case, lambda m: m.startup_wall_s):.2f}",
-            f"{middle(case, lambda m: m.sent_bytes_per_s) / 1e6:.1f}",
-            or_dash(middle(case, lambda m: m.device_pss_bytes) / 1e6, ".1f"),
-            or_dash(middle(case, lambda m: m.coordinator_pss_bytes) / 1e6, ".1f"),
-            milliseconds(middle(case, lambda m: m.device_cpu_s)),
-            milliseconds(middle(case, lambda m: m.coordinator_cpu_s)),
-            milliseconds(middle(case, lambda m: m.round_trip_wall_s)),
-        )
-    table.caption = "; ".join(
-        [*notes, "memory is PSS, CPU time is per round, and round trips are between hosts"]
-    )
+    return filled(table, [_name(case) | _cost_cells(record, case) for case in record.cases], TEXT_COLUMNS)
+
+
+def _cost_cells(record: BenchRecord, case: CaseRecord) -> Row:
+    return {
+        "vs\nlocal": or_dash(over_local(record, case), ".2f"),
+        **{f"vs\n{name}": or_dash(over_limit(record, case, f"{name}_wall_s"), ".2f") for name in LIMITS},
+        "start-up\n(s)": f"{middle(case, lambda m: m.startup_wall_s):.2f}",
+        "sent\n(MB/s)": f"{middle(case, lambda m: m.sent_bytes_per_s) / 1e6:.1f}",
+        "device\nmemory\n(MB)": or_dash(middle(case, lambda m: m.device_pss_bytes) / 1e6, ".1f"),
+        "coord.\nmemory\n(MB)": or_dash(middle(case, lambda m: m.coordinator_pss_bytes) / 1e6, ".1f"),
+        "device\nCPU\n(ms)": milliseconds(middle(case, lambda m: m.device_cpu_s)),
+        "coord.\nCPU\n(ms)": milliseconds(middle(case, lambda m: m.coordinator_cpu_s)),
+        "round\ntrip\n(ms)": milliseconds(middle(case, lambda m: m.round_trip_wall_s)),
+    }
+
+
+def filled(table: Table, rows: Sequence[Row], left: Container[str]) -> Table:
+    """Return a table with rows, without the columns that have no value; left: the columns of text."""
+    add_columns_(table, {name: [row[name] for row in rows] for name in rows[0]}, left=left)
     return table
 
 
-def _without_empty_columns(table: Table) -> Table:
-    table.columns = [column for column in table.columns if set(column.cells) != {"-"}]
-    return table
+def case_cells(case: Case, path: str) -> Row:
+    """Return the cells that name a case, with the path that its parameters took."""
+    params = f"{case.params} {case.method}".strip()
+    return {"devices": str(case.devices), "params": params, "transport": path, "radio": case.radio}
 
 
-def _table(title: str) -> Table:
-    table = left_table(title=title)
-    for name in CASE_COLUMNS:
-        table.add_column(name, justify="right" if name == "devices" else "left")
-    return table
-
-
-def _name(case: CaseRecord) -> Sequence[str]:
-    mark = LOCK_MARK if case.bound_by_interpreter_lock else ""
-    params = escape(f"{case.case.params} {case.case.method}".strip())
-    return (str(case.case.devices), params, f"{case.labelled.way}{mark}", case.case.radio)
+def _name(case: CaseRecord) -> Row:
+    return case_cells(case.case, case.labelled.way + LOCK_MARK * case.bound_by_interpreter_lock)
 
 
 def _ways(case: CaseRecord) -> str:

@@ -9,8 +9,8 @@ import pytest
 from benchmarks import rounds
 from benchmarks.__main__ import COMPARING, PROGRAMS, main, run_all
 from benchmarks.support.goals import TIME_TOLERANCE, Count, Goal, TimeRatio
-from hearsay.bench.cases import Options, parse_request
 from hearsay.bench.record import SizeRecord
+from hearsay.bench.request import Options, parse_request
 from tests.support import ROOT
 from tests.support.bench_records import make_case, make_limits, make_measurement, make_record
 

@@ -5,6 +5,7 @@ import numpy as np
 from coordinator.results.log.events import Started
 from hearsay.bench.cases import Case
 from hearsay.bench.record import (
+    STAGES,
     BenchRecord,
     CaseRecord,
     Environment,
@@ -14,7 +15,6 @@ from hearsay.bench.record import (
     SizeRecord,
     Times,
 )
-from hearsay.bench.rounds import STAGES
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.files.toml_text import TomlText
 

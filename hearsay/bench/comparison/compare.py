@@ -1,7 +1,7 @@
 """`hearsay bench compare`: finds the significant differences between two records."""
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from statistics import median
 
@@ -10,6 +10,15 @@ from hearsay.bench.cases import Case
 from hearsay.bench.comparison.welch import MIN_REPEATS, ratios_of, real
 from hearsay.bench.record import BenchRecord, CaseRecord, Measurement, middle, read
 from protocol.errors import BadInput
+from protocol.wording import first_few
+
+ROUND, MEMORY = "round", "memory"
+QUANTITIES: dict[str, Callable[[Measurement], float | None]] = {
+    ROUND: lambda m: m.all_devices.round.p50,
+    "start-up": lambda m: m.startup_wall_s,
+    "processor": lambda m: m.device_cpu_s,
+    MEMORY: lambda m: m.device_pss_bytes,
+}
 
 
 class Difference(Strict):
@@ -72,9 +81,9 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
     cases_a, cases_b = ({record.case: record for record in one.cases} for one in (a, b))
     common = [case for case in cases_a if case in cases_b]
     if not common or a.is_built_in != b.is_built_in:
-        same = _differing_options(a, b)
         raise BadInput(
-            f"{name_b}: no case in common with {name_a}; measure one again with the other's {same}"
+            f"{name_b}: no case in common with {name_a}, which has {first_few(cases_a, 1)}; measure one "
+            "again with the other's options, and make the change with --set"
         )
     values = {
         (case, quantity): (_repeats(a, cases_a[case], quantity), _repeats(b, cases_b[case], quantity))
@@ -119,30 +128,10 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
         differences=tuple(differences),
         left_out=tuple(left_out),
         warnings=(
-            *mismatches(a, b, enough, names),
+            *mismatches(a, b, enough),
             *(f"{name}: {said}" for name, one in ((name_a, a), (name_b, b)) for said in one.warnings),
         ),
     )
-
-
-def _round_s(measurement: Measurement) -> float:
-    return measurement.all_devices.round.p50
-
-
-def _startup_s(measurement: Measurement) -> float:
-    return measurement.startup_wall_s
-
-
-def _cpu_s(measurement: Measurement) -> float | None:
-    return measurement.device_cpu_s
-
-
-def _memory_bytes(measurement: Measurement) -> float | None:
-    return measurement.device_pss_bytes
-
-
-ROUND, MEMORY = "round", "memory"
-QUANTITIES = {ROUND: _round_s, "start-up": _startup_s, "processor": _cpu_s, MEMORY: _memory_bytes}
 
 
 def _repeats(record: BenchRecord, case: CaseRecord, quantity: str) -> list[float]:
@@ -175,34 +164,13 @@ def _where(a: CaseRecord, b: CaseRecord) -> str:
     return f"{stage}: {1e3 * before:.3g} to {1e3 * after:.3g} ms"
 
 
-def _differing_options(a: BenchRecord, b: BenchRecord) -> str:
-    """Name the options for which two records share no value, or all if only their combinations differ."""
-    if a.is_built_in != b.is_built_in:
-        return "script, experiment file or built-in cases"
-    options = {
-        "devices": "--devices",
-        "params": "--params" if a.is_built_in else "script or file name",
-        "transport": "--transport (--link uses tcp)",
-        "radio": "--radio",
-        "method": "--method" if a.is_built_in else "--method (change it with --set instead)",
-        "processor": "--processor",
-    }
-
-    def values(record: BenchRecord, field: str) -> set[object]:
-        return {getattr(one.case, field) for one in record.cases}
-
-    differing = [option for field, option in options.items() if not values(a, field) & values(b, field)]
-    return ", ".join(differing or options.values())
-
-
-def mismatches(a: BenchRecord, b: BenchRecord, cases: Sequence[Case], names: tuple[str, str]) -> list[str]:
+def mismatches(a: BenchRecord, b: BenchRecord, cases: Sequence[Case]) -> list[str]:
     """Return a warning for each mismatch in the records, or in these cases, which both have."""
     said = [
         *_differs("command", shlex.join(a.command), shlex.join(b.command)),
         *_differs("base_image", a.base_image, b.base_image),
         *_differs("overrides", _own_overrides(a, b), _own_overrides(b, a)),
     ]
-    said += [f"{names[k]} is from a busy host" for k, one in enumerate((a, b)) if one.environment.is_busy]
     cases_a, cases_b = ({record.case: record for record in one.cases} for one in (a, b))
     for case in cases:
         in_a = cases_a[case]
@@ -210,8 +178,6 @@ def mismatches(a: BenchRecord, b: BenchRecord, cases: Sequence[Case], names: tup
         said += _differs("path", in_a.labelled.transport, in_b.labelled.transport)
         said += _differs("num_parameters", in_a.num_parameters, in_b.num_parameters)
         said += _differs("uses_gpus", in_a.measurements[0].uses_gpus, in_b.measurements[0].uses_gpus)
-        said += _lacks_corrections(names[0], in_a, in_b, has_script=bool(b.command))
-        said += _lacks_corrections(names[1], in_b, in_a, has_script=bool(a.command))
     return list(dict.fromkeys(said))
 
 
@@ -223,14 +189,3 @@ def _differs(field: str, a: object, b: object) -> Iterator[str]:
 
 def _own_overrides(record: BenchRecord, other: BenchRecord) -> str:
     return shlex.join(override for override in record.overrides if override not in other.overrides)
-
-
-def _lacks_corrections(name: str, case: CaseRecord, other: CaseRecord, *, has_script: bool) -> Iterator[str]:
-    """Yield a warning if a case was timed without work that the other record counts."""
-    if case.has_correction is not None or other.has_correction is None:
-        return
-    if other.has_correction or has_script:
-        yield (
-            f"{name}: release 0.5 and earlier left corrections and outer steps out of a round, so its rounds "
-            f"seem shorter ({case.labelled})"
-        )

@@ -1,38 +1,41 @@
 """The table that `hearsay bench compare` prints."""
 
-from rich.markup import escape
 from rich.table import Table
 
 from coordinator.results.summary.table_parts import left_table
 from hearsay.bench.comparison.compare import MEMORY, ROUND, Comparison, Difference
 from hearsay.bench.comparison.welch import CONFIDENCE, FALSE_DISCOVERY_RATE
+from hearsay.bench.table import TEXT_COLUMNS, case_cells, filled
+from hearsay.terminal.console import open_console
+from hearsay.terminal.wide_tables import fitted
+
+_INTERVAL = f"{CONFIDENCE:.0%} interval"
+
+
+def print_comparison(comparison: Comparison) -> None:
+    """Print the table of a comparison; each part of a table that is too wide names case and quantity."""
+    console = open_console()
+    console.width = max(console.width, 0 if console.is_terminal else 160)
+    console.print(*fitted(comparison_table(comparison), console.width, num_keys=5))
 
 
 def comparison_table(comparison: Comparison) -> Table:
     """Return a table with the round of each case, and all other significant differences."""
-    table = left_table(title=f"A {comparison.a}\nB {comparison.b}")
-    for name in ("devices", "params", "transport", "radio", "quantity", "A", "B"):
-        table.add_column(name, justify="right" if name in ("devices", "A", "B") else "left")
-    table.add_column("B / A", justify="right")
-    table.add_column(f"{CONFIDENCE:.0%} interval")
-    table.add_column("")
-    for found in comparison.differences:
-        if found.quantity == ROUND or found.real:
-            case = found.case
-            table.add_row(
-                str(case.devices),
-                escape(f"{case.params} {case.method}".strip()),
-                found.path,
-                case.radio,
-                found.quantity,
-                _amount(found, found.a),
-                _amount(found, found.b),
-                f"{found.ratio:.3f}",
-                f"{found.low:.3f} to {found.high:.3f}",
-                _verdict(found),
-            )
-    table.caption = escape("\n".join(_captions(comparison)))
-    return table
+    table = left_table(title=f"A {comparison.a}\nB {comparison.b}", caption="\n".join(_captions(comparison)))
+    rows = [
+        {
+            **case_cells(found.case, found.path),
+            "quantity": found.quantity,
+            "A": _amount(found, found.a),
+            "B": _amount(found, found.b),
+            "B / A": f"{found.ratio:.3f}",
+            _INTERVAL: f"{found.low:.3f} to {found.high:.3f}",
+            "": _verdict(found),
+        }
+        for found in comparison.differences
+        if found.quantity == ROUND or found.real
+    ]
+    return filled(table, rows, left=(*TEXT_COLUMNS, "quantity", _INTERVAL, ""))
 
 
 def _captions(comparison: Comparison) -> list[str]:

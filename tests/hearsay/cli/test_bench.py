@@ -20,22 +20,15 @@ from coordinator.results.log.events import Ended, Started
 from hearsay.bench import latency
 from hearsay.bench import probe as probes
 from hearsay.bench.capacity import require_capacity
-from hearsay.bench.cases import (
-    RADIOS,
-    TRANSPORTS,
-    Case,
-    Options,
-    Size,
-    experiment,
-    order,
-    parse_request,
-)
+from hearsay.bench.cases import RADIOS, TRANSPORTS, Case, Size, experiment, order
 from hearsay.bench.figure import draw
 from hearsay.bench.link import Link
-from hearsay.bench.measure import RunMeasurement
+from hearsay.bench.measure import RunMeasurement, times
 from hearsay.bench.models import PARAMS, num_parameters, parse_params
+from hearsay.bench.period import after_warmup
 from hearsay.bench.probe import Probe, Reading, pss_bytes
 from hearsay.bench.record import (
+    STAGES,
     BenchRecord,
     CaseRecord,
     Environment,
@@ -49,7 +42,7 @@ from hearsay.bench.record import (
     read,
     write,
 )
-from hearsay.bench.rounds import STAGES, after_warmup, times
+from hearsay.bench.request import Options, parse_request
 from hearsay.bench.table import bench_tables, heading
 from node.bench.baseline import CLASSES, SIZES, Work
 from node.workloads.models.build import build
@@ -260,17 +253,14 @@ BAD = {
         {"devices": "4,2"},
         "--devices 2: expected a whole number from 3 to 1,024 for the built-in ring; for fewer, name",
     ),
-    "an empty value": ({"devices": "4,,8"}, "--devices 4,,8: expected values separated by commas"),
-    "a number twice": ({"devices": "4,4"}, "--devices 4,4: list each number"),
+    "an empty value": ({"devices": "4,,8"}, "--devices : expected a whole number"),
     "an unknown size": ({"params": "quikstart"}, "--params quikstart: expected a size such as 25M; did you"),
     "too small a size": ({"params": "25"}, "--params 25: expected a number of parameters from 1k to 10B"),
     "an unknown unit": ({"params": "25MB"}, "--params 25MB: expected a number of parameters"),
-    "a size twice": ({"params": "100k,0.1M"}, "--params 100k,0.1M: list each size only once"),
     "an unknown method": ({"method": "dilco"}, "--method dilco: unknown value; did you mean 'diloco'?"),
     "nccl on CPUs": ({"transport": "nccl", "processor": "cpu"}, "--transport nccl: needs GPUs"),
-    "no radio": ({"radio": ""}, "--radio : expected values"),
+    "no radio": ({"radio": ""}, "--radio : unknown value; expected one of"),
     "an unknown transport": ({"transport": "zmp"}, "--transport zmp: unknown value; did you mean 'zmq'?"),
-    "a transport twice": ({"transport": "zmq,zmq"}, "--transport zmq,zmq: list each value"),
     "an unknown radio": ({"radio": "digitl"}, "--radio digitl: unknown value; did you mean 'digital'?"),
     "one round": ({"rounds": "1"}, "--rounds 1: expected a whole number from 2 to 100,000"),
     "half a round": ({"rounds": "2.5"}, "--rounds 2.5: expected a whole number"),
@@ -285,6 +275,11 @@ def test_bad_options_are_refused(fault):
         parse_request(Options(**(vars(SMALL) | changes)))
     assert str(refused.value).startswith(what)
     assert "\n" not in str(refused.value)
+
+
+def test_value_listed_twice_is_measured_once():
+    request = parse_request(Options("4,4", "100k,0.1M", "zmq,zmq", "ideal", rounds="2", repeats="1"))
+    assert request.cases == (Case(devices=4, params="100k", transport="zmq", radio="ideal"),)
 
 
 def test_memory_and_cpu_time_of_process():
@@ -394,7 +389,7 @@ def bench(monkeypatch, tmp_path):
             begin(lambda n: step(n, interrupt), (repeat, size))
             return make_limits(repeat)
 
-        def case(wanted, folder, *, repeat, interrupt, launcher):
+        def case(wanted, folder, *, repeat, interrupt, launcher, rounds):
             [case] = (case for case, one in request.experiments.items() if one is wanted)
             begin(lambda n: step(n, interrupt), (repeat, case))
             return RunMeasurement(make_measurement(repeat), num_parameters=10, frame_bytes=40)

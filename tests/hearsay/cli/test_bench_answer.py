@@ -4,7 +4,6 @@ import re
 from io import StringIO
 
 import pytest
-from rich.console import Console
 
 from coordinator.control.interrupt import Interrupt
 from hearsay.bench.answer import print_bench
@@ -12,8 +11,8 @@ from hearsay.bench.bottleneck import PARTS, bottleneck
 from hearsay.bench.cases import Case, Request, experiment
 from hearsay.bench.latency import Bench
 from hearsay.bench.link import parse_link
-from hearsay.bench.record import Prediction, SizeRecord, Times
-from hearsay.bench.rounds import STAGES
+from hearsay.bench.record import STAGES, Prediction, SizeRecord, Times
+from hearsay.terminal.console import plain_console
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat
 from protocol.experiment.files.toml_file import load
@@ -49,7 +48,7 @@ def printed(monkeypatch, tmp_path):
 
     def show(record, wanted=None, **options):
         request = Request({case.case: wanted or experiment(CASES[0], 9) for case in record.cases}, 4, 3)
-        console = Console(width=80, file=StringIO())
+        console = plain_console(width=80, file=StringIO())
         print_bench(record, Bench(request, tmp_path, Interrupt()), console, **options)
         return console.file.getvalue().partition("figure: ")[0]
 

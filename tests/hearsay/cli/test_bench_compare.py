@@ -192,7 +192,7 @@ NOTHING = {
     ),
     "no case in common": (
         lambda b: {"cases": ()},
-        "no case in common with a.json; measure one again with the other's --devices",
+        "no case in common with a.json, which has 4 devices, 100k, zmq, ideal and 23 more; measure one again",
     ),
     "one repeat": (
         lambda b: {
@@ -228,12 +228,12 @@ def test_compare_command(shell, tmp_path):
     assert (code, stdout, len(stderr.splitlines())) == (2, "", 1)
 
 
-def test_refusal_names_what_differs():
+def test_cases_of_another_method_are_not_compared():
     b = drawn_record(2)
     cases = [
         one.model_copy(update={"case": one.case.model_copy(update={"method": "diloco"})}) for one in b.cases
     ]
-    with pytest.raises(BadInput, match=r"the other's --method$"):
+    with pytest.raises(BadInput, match=r"no case in common .* make the change with --set$"):
         compare_records(drawn_record(1), b.model_copy(update={"cases": tuple(cases)}), names=NAMES)
 
 

@@ -10,9 +10,10 @@ import yaml
 
 from benchmarks.compose import BUILD_WALL_S, build_images
 from coordinator.control.interrupt import Interrupt
-from hearsay.bench.cases import Options, order, parse_request
+from hearsay.bench.cases import order
 from hearsay.bench.containers import _write_cluster, require_containers
 from hearsay.bench.record import over_local
+from hearsay.bench.request import Options, parse_request
 from protocol.errors import BadInput
 from tests.support.bench_records import make_case, make_measurement, make_record
 from tests.support.rendering import ALIKE, SURVEY, experiment

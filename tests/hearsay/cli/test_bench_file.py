@@ -1,17 +1,17 @@
 """`hearsay bench latency FILE`: the user's own experiment, which has no baseline."""
 
 import json
+from dataclasses import replace
 from io import StringIO
 
 import pytest
-from rich.console import Console
 
-from hearsay.bench.cases import Case, Options, order
+from hearsay.bench.cases import Case, order
 from hearsay.bench.comparison.compare import compare_records
-from hearsay.bench.custom_file import file_request
-from hearsay.bench.record import SizeRecord
-from hearsay.bench.rounds import shown_stages
+from hearsay.bench.record import SizeRecord, shown_stages
+from hearsay.bench.request import Options, parse_request
 from hearsay.bench.table import bench_tables
+from hearsay.terminal.console import plain_console
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from tests.support.bench_records import make_case, make_limits, make_measurement, make_quantiles, make_record
@@ -33,8 +33,8 @@ def own_record(*rounds_s):
 
 
 def test_request_of_file(file):
-    options = Options("", "", "", "", rounds="7", repeats="2")
-    request = file_request(file, ["devices=5", "transport.shared_memory=false"], options)
+    options = Options("", "", "", "", rounds="7", repeats="2", file=file)
+    request = parse_request(replace(options, overrides=["devices=5", "transport.shared_memory=false"]))
     [(case, wanted)] = request.experiments.items()
     assert case == Case(devices=5, params="mine.toml", transport="tcp", radio="digital")
     assert (wanted.rounds, wanted.model.hidden) == (5 + 7, (16,))
@@ -44,7 +44,7 @@ def test_request_of_file(file):
 
 def test_options_change_the_file(file):
     options = Options("2,3", "", "gloo", "ideal", rounds="7", repeats="2", method="diloco", compose=True)
-    request = file_request(file, [], options)
+    request = parse_request(replace(options, file=file))
     assert [case.devices for case in request.cases] == [2, 2, 3, 3]
     for case, wanted in request.experiments.items():
         assert (wanted.devices, wanted.aggregation.kind) == (case.devices, "tree")
@@ -56,7 +56,7 @@ def test_options_change_the_file(file):
 def test_bad_input_leaves_no_files(file, shell):
     faults = {
         (file, "--params", "1M"): "--params: selects built-in cases; with a file use --set model.kind=",
-        (file, "--set", "rounds=3"): "--set rounds=3: a measurement has its own number of rounds",
+        (file, "--set", "rounds=3"): "--set rounds: a measurement has its own number of rounds",
         (file, "--set", "fault=[{kind='kill', devices=[0], round=1}]"): "has planned faults",
         (file, "--compose", "--set", "transport.kind=memory"): "containers need zmq",
         (file.with_name("none.toml"),): "none.toml: cannot be read",
@@ -71,7 +71,7 @@ def test_bad_input_leaves_no_files(file, shell):
 
 
 def test_tables_have_no_ratio():
-    console = Console(width=200, file=StringIO())
+    console = plain_console(width=200, file=StringIO())
     console.print(*bench_tables(own_record(0.02)))
     assert console.file.getvalue().count("[b]mine.toml") == 2
     assert "baseline" not in console.file.getvalue()
@@ -130,17 +130,6 @@ def test_different_workloads_get_a_warning():
         assert what in warning
     assert not warnings_of(a, on(uses_gpus=None))
     assert not warnings_of(a, a.model_copy(update={"overrides": ("y=2", "x=1")}))
-
-
-def test_corrections_that_one_record_leaves_out():
-    old = own_record(0.100, 0.101)
-    corrected = with_case(old, has_correction=True)
-    [warning] = warnings_of(old, corrected)
-    assert warning.startswith("a: release 0.5 and earlier left corrections")
-    assert warnings_of(corrected, old)[0].startswith("b: ")
-    assert not warnings_of(corrected, corrected)
-    assert not warnings_of(old, old)
-    assert not warnings_of(old, with_case(old, has_correction=False))
 
 
 @pytest.mark.smoke

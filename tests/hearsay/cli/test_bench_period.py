@@ -5,11 +5,11 @@ import pytest
 from coordinator.results.history.history import history
 from coordinator.results.log.events import Ended
 from coordinator.results.summary.validity import late_warnings
-from hearsay.bench.cases import WARMUP_ROUNDS, Options
-from hearsay.bench.custom_file import file_request
+from hearsay.bench.cases import WARMUP_ROUNDS
 from hearsay.bench.latency import _projected
 from hearsay.bench.measure import RunMeasurement
 from hearsay.bench.period import misses_checkpoints, period_of
+from hearsay.bench.request import Options, parse_request
 from protocol.experiment.files.toml_file import load
 from tests.support.bench_records import experiment_with, make_measurement, make_record, make_started
 from tests.support.builders import make_report, make_stages
@@ -76,7 +76,7 @@ def test_training_time_is_that_of_the_devices_that_train():
 
 def test_validation_does_not_end_a_measurement(tmp_path):
     (tmp_path / "a.toml").write_text("validation.fraction = 0.1\n")
-    request = file_request(tmp_path / "a.toml", (), Options("", "", "", "", rounds="50", repeats="1"))
+    request = parse_request(Options("", "", "", "", rounds="50", repeats="1", file=tmp_path / "a.toml"))
     [wanted] = request.experiments.values()
     assert not wanted.validation.has_stalled(wanted.rounds, best_round=0)
     [source] = request.sources.values()
@@ -86,7 +86,7 @@ def test_validation_does_not_end_a_measurement(tmp_path):
 
 def test_projection_has_the_rounds_of_the_file_and_counts_the_start_once(tmp_path):
     (tmp_path / "a.toml").write_text("devices = 2\nrounds = 200\n")
-    request = file_request(tmp_path / "a.toml", (), Options("", "", "", "", rounds="5", repeats="1"))
+    request = parse_request(Options("", "", "", "", rounds="5", repeats="1", file=tmp_path / "a.toml"))
     [wanted] = request.experiments.values()
     one = make_measurement(0, period_wall_s=2.7, round_period_wall_s=2.0)  # ten rounds have taken 27 s
     record = make_record(planned_rounds=request.planned_rounds, cold_startup_wall_s=3.0)

@@ -69,7 +69,7 @@ def test_defaults_of_options(monkeypatch, tmp_path):
         requests.append(bench.request)
         raise RunError("enough")
 
-    monkeypatch.setattr("hearsay.bench.latency.measure_all", measure)
+    monkeypatch.setattr("hearsay.bench.command.measure_all", measure)
     for options in ("", "--quick", "--quick --devices 4,8,16 --rounds 50"):
         result = CliRunner().invoke(app, ["bench", "latency", *options.split(), "--out", str(tmp_path)])
         assert result.stderr.endswith("hearsay: enough\n")

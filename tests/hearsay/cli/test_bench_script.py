@@ -2,18 +2,20 @@
 
 import json
 import sys
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from coordinator.control.interrupt import Interrupt
+from coordinator.launch.scripts.launcher import ScriptLauncher
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.log.events import Finished
-from hearsay.bench.cases import Options, order
-from hearsay.bench.custom_file import file_request
-from hearsay.bench.measure import RunMeasurement, _require_all_rounds, _Stop, measure_script
+from hearsay.bench.cases import order
+from hearsay.bench.measure import RunMeasurement, _require_valid, _Stop, measure_run
 from hearsay.bench.probe import Probe
 from hearsay.bench.record import read
+from hearsay.bench.request import Options, parse_request
 from protocol.errors import BadInput, RunError
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.files.toml_text import TomlText
@@ -53,9 +55,8 @@ finally:
 )
 def test_request_without_file(words, name, tmp_path):
     options = Options("", "", "zmq,tcp", "", rounds="7", repeats="1", method="dpsgd,diloco")
-    request = file_request(
-        None, ["training.local_steps=3"], options, UserScript(tuple(words.split()), tmp_path)
-    )
+    script = UserScript(tuple(words.split()), tmp_path)
+    request = parse_request(replace(options, script=script, overrides=["training.local_steps=3"]))
     assert [step.what for step in order(request)] == list(request.cases)  # no baseline
     assert {(case.params, case.devices, case.radio) for case in request.cases} == {(name, 4, "ideal")}
     found = [
@@ -126,7 +127,8 @@ def test_stopped_script_has_time_to_save(tmp_path, monkeypatch):
     (tmp_path / "project").mkdir()
     (tmp_path / "project/model").write_text("trained")
     script = UserScript(("sh", "-c", saves, sys.executable, str(FAKE), str(tmp_path)), tmp_path / "project")
-    measure_script(network(1), script, tmp_path, rounds=2, repeat=0, interrupt=Interrupt())
+    launcher = ScriptLauncher(script, is_one_of_many=True)
+    measure_run(network(1), tmp_path, repeat=0, interrupt=Interrupt(), launcher=launcher, rounds=2)
     assert sorted(file.name for file in tmp_path.glob("model-*")) == ["model-0", "model-1"]
     assert (tmp_path / "project/model").read_text() == "trained"
 
@@ -141,7 +143,8 @@ def watched(steps, *, rounds, **changes):
     ]
     for report in reports:
         probe.show(report)
-    return probe, SimpleNamespace(history=SimpleNamespace(num_devices=2, reports=reports), folder="run")
+    history = SimpleNamespace(num_devices=2, reports=reports)
+    return probe, SimpleNamespace(history=history, folder="run", experiment=network(4))
 
 
 def test_ctrl_c_ends_the_wait_for_scripts():
@@ -166,20 +169,20 @@ def test_unfinished_closing_round_is_not_measured(num_whole, remedy):
     assert not _Stop(Interrupt(), probe).count  # a stop would hide that the script has ended
     probe.show(Finished(device=0, rounds=num_whole + 1))
     with pytest.raises(BadInput, match=f"ends after {num_whole} rounds, and the warm-up takes 5; {remedy}"):
-        _require_all_rounds(outcome, probe, rounds)
+        _require_valid(outcome, probe, rounds)
 
 
 def test_short_round_within_the_loop_is_measured():
     """A script may call `peer.average()` after each epoch."""
     probe, outcome = watched([4] * 6 + [1, 1], rounds=2)
     assert _Stop(Interrupt(), probe).count == 1
-    _require_all_rounds(outcome, probe, 2)
+    _require_valid(outcome, probe, 2)
 
 
 def test_frame_that_the_host_did_not_deliver():
     probe, outcome = watched([4] * 7, rounds=2, links={1: make_link(missing="wall")})
     with pytest.raises(RunError, match="the host did not deliver all frames"):
-        _require_all_rounds(outcome, probe, 2)
+        _require_valid(outcome, probe, 2)
 
 
 @pytest.mark.long

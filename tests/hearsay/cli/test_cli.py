@@ -290,7 +290,7 @@ def test_readers_of_results_import_no_server_and_no_graphs():
 def test_imports_of_forked_device_bench_and_run():
     device, bench, run = loaded_by(
         "coordinator.__main__, coordinator.launch.local",
-        "hearsay.bench.latency, hearsay.bench.table",
+        "hearsay.bench.command",
         "coordinator.run, hearsay.planning.plan, hearsay.terminal.live_view",
     )
     assert not {"typer", "rich", "networkx"} & device

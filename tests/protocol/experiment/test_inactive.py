@@ -678,14 +678,14 @@ def test_sweep_over_inactive_key(small):
 
 def test_inactive_keys_on_link_bench():
     def set_up_with(*overrides, **numbers):
-        named = {name.replace("_", "-"): text for name, text in numbers.items()}
+        named = {name.replace("_", "-"): value for name, value in numbers.items()}
         return set_up(LinkOptions(overrides=overrides, numbers=named))
 
     for override in ("graph.kind=complete", "radio.path_loss_exponent=4"):
         with pytest.raises(BadInput, match="has no effect on a single link"):
             set_up_with(override)
     assert set_up_with("radio.cast=unicast", "radio.code_rate=0.5")
-    assert set_up_with("radio.path_loss_exponent=4", distance_m="50")
+    assert set_up_with("radio.path_loss_exponent=4", distance_m=50)
 
 
 def test_override_drops_settings_before_they_are_checked(resolved):
