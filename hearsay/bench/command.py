@@ -22,14 +22,11 @@ from protocol.host.extras import require_torch
 from protocol.host.notes import note
 from protocol.wording import count
 
-MANY_RUNS = 100
-
 
 def measure_latency(options: Options, out: Path | None, *, details: bool, as_json: bool) -> int:
     """Measure and print all cases, and return the exit code; raises BadInput or RunError."""
     request, listen = parse_request(options), options.listen
     launcher = ExternalLauncher(listen, secret=options.secret) if listen else LocalLauncher()
-    num_runs = request.repeats * len(request.cases)
     require_torch()
     with _output_folder(out) as folder, Interrupt.caught() as interrupt:
         with suppress(Interrupted):  # the measurement then ends before its first run
@@ -38,10 +35,8 @@ def measure_latency(options: Options, out: Path | None, *, details: bool, as_jso
             build_images(request, folder, interrupt)
         if listen and any(wanted.may_use_gpus for wanted in request.experiments.values()):
             note(f"note: start devices on GPUs with {VARIABLE}=1, so that times include pending work")
-        if num_runs > MANY_RUNS:
-            note(f"note: {num_runs} runs take many minutes; --quick alone answers within one")
         bench = Bench(request, folder, interrupt, launcher)
-        what = f"measuring {count(num_runs, 'run')}"
+        what = f"measuring {count(request.repeats * len(request.cases), 'run')}"
         with DelayedProgress(open_console(stderr=True), what, len(order(request))) as progress:
             record = measure_all(bench, lambda _: progress.advance(1))
         if record.cases:
