@@ -50,8 +50,8 @@ def check_qualities(experiment: Experiment, values: Mapping[str, ArrayLike]) -> 
     def tables(channel: CustomChannel, rounds: range) -> Floats:
         return np.stack([channel(_channel_state(experiment, k, values, channel.memory)) for k in rounds])
 
-    first = CustomChannel(experiment, is_watched=False)
-    resumed = CustomChannel(experiment, is_watched=False)
+    first = CustomChannel(experiment)
+    resumed = CustomChannel(experiment)
     tables(first, range(4))
     with TemporaryDirectory() as folder:
         write_checkpoint(Path(folder) / "state", first.state_dict())

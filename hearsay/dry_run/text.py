@@ -200,13 +200,9 @@ def _exchange(preview: Preview) -> Iterator[str]:
 def _comparisons(preview: Preview) -> Iterator[str]:
     """Yield what a script tells its neighbours before the first exchange."""
     yield "with a callback, the planned number of steps, from which the size of the data may follow"
-    yield "hashes of the tokenizer's vocabulary and of entries of the model's configuration, such as labels"
+    yield "hashes of the tokenizer's vocabulary and of the labels in the model's configuration"
     if not preview.experiment.aggregation.is_secure:
         yield "a few sums of any weights that the script loads after hearsay.join"
-    if preview.min_count > 1:
-        yield "nothing of buffers outside the state_dict (min_count)"
-    else:
-        yield "a few sums of constant buffers outside the state_dict, which reveal a small buffer"
 
 
 def _validation_limit(preview: Preview) -> str:

@@ -43,7 +43,7 @@ class AgreedData:
     summary: DataSummary
     schema: Schema
     watch: AbstractContextManager[None]
-    """The context of the device's rounds, which warns if they change a data set that a worker shares."""
+    """The context of the device's rounds, which warns if they change data that a worker shares."""
 
 
 def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task) -> AgreedData:

@@ -25,8 +25,8 @@ from node.control.run_files import RunFiles
 from node.control.supervisor import Supervisor
 from node.host.checkpoint import Stateful
 from node.host.processor import name_processors, prepare_cuda, select_processor
-from node.host.turns import of_worker, once, without_globals
-from node.learning.global_state.device_globals import SharedArrays, require_own_tensors, separate_variables
+from node.host.turns import once, without_globals
+from node.learning.global_state.device_globals import require_own_tensors, separate_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
@@ -53,7 +53,6 @@ from node.workloads.image_layout import takes_channels_last
 from node.workloads.tasks import create_task, introduce, score_of
 from node.workloads.trained import build_model, build_untrained, find_custom_components
 from node.workloads.trial import try_step
-from node.workloads.unused_results import unused_results
 from protocol.data.schema import Schema
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput
@@ -93,7 +92,6 @@ class _Learner:
     """Only a site has one, in a private run."""
     personal: PersonalModels | None
     flops_per_sample: float
-    warnings: tuple[str, ...]
     needs_parameters: bool
     """Whether the device lacks the model of `model.start_from`, so that a neighbour has to send it."""
 
@@ -166,7 +164,6 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
             allowance.announce(experiment, data.schema, len(data.share.train), record)
     is_untried = data.summary.is_local or (experiment.data.is_users and not device_parts(experiment))
     flops_per_sample = try_step(experiment, data.share.train, data.schema, device, checks=is_untried)
-    warnings = unused_results(experiment, task, data.share.train, data.schema) if device == 0 else ()
     model, needs_parameters = _load_model(session, welcome, data.schema)
     # A device keeps its share, and not those of the others. Building the model may still have read them.
     if data.summary.is_local or not session.place.worker:  # a worker opens common data once
@@ -195,7 +192,6 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
         trainer=_create_trainer(welcome, model, data.share, task, private),
         personal=PersonalModels(welcome, model, own_share, task, data.schema) if has_verdict else None,
         flops_per_sample=flops_per_sample,
-        warnings=(*data.share.warnings, *warnings),
         needs_parameters=needs_parameters,
     )
 
@@ -267,7 +263,7 @@ def _join_run(
         fingerprint=data.summary.fingerprint,
         score=score_of(learner.task),
         flops_per_sample=learner.flops_per_sample,
-        warnings=learner.warnings,
+        warnings=learner.data.share.warnings,
         needs_parameters=learner.needs_parameters,
     )
 
@@ -417,14 +413,11 @@ def _start_or_resume(participant: Participant, records: RoundRecords, learner: _
 
 def _run_rounds(participant: Participant, agent: Agent, conclusion: Conclusion) -> _Ending:
     """Run the remaining rounds and give any verdict, unless the device is stopped before."""
-    shared = of_worker(SharedArrays)
     try:
         participant.find_routes(agent.records.rounds_done)
         agent.run(conclusion.before_leaving)
     except Leave as reason:
         return _break_off(participant, agent.records.rounds_done, reason)
-    if shared:
-        shared.warn_of_changes()
     conclusion.after_leaving(agent.records.rounds_done)
     return _Ending()
 

@@ -66,7 +66,7 @@ class AnalogLink:
         self._num_packets = layout.num_packets
         self._statistics_s = statistics_airtime_s(radio.grid.access, layout)
         self._config = radio.config.analog
-        self._transceiver = transceiver_of(radio.config, is_checked=True)
+        self._transceiver = transceiver_of(radio.config)
         self._num_blocks = num_blocks(radio.config, layout)
         packets = min(radio.config.coherence_packets or self._layout.num_packets, self._layout.num_packets)
         self._block_values = packets * self._layout.values_per_packet

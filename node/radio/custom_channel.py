@@ -1,21 +1,17 @@
-"""Calls a custom digital channel in each round, checks that it repeats, and keeps its memory."""
+"""Calls a custom digital channel in each round, and keeps its memory."""
 
 from collections.abc import Mapping
-from contextlib import nullcontext
 from copy import deepcopy
 from typing import Any
 
 import numpy as np
 
 from node.learning.global_state.seeded import seeded
-from node.radio.hidden_state import watching
-from node.radio.transceivers import CHECKED_ROUNDS
 from protocol.arrays import Floats
-from protocol.components.loader import bind_first, load, locate_error, short
+from protocol.components.loader import bind_first, locate_error, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.experiment import Experiment
-from protocol.host.notes import warn
 from protocol.link.channel_state import ChannelState, InvalidQuality, quality_table
 from protocol.random_streams import Purpose, sub_seed
 
@@ -25,17 +21,13 @@ KEY = "radio.channel"
 class CustomChannel:
     """The user's function of `radio.channel`, on one device."""
 
-    def __init__(self, experiment: Experiment, *, is_watched: bool = True) -> None:
-        """Load the function. If it is watched, state outside its memory causes a warning."""
+    def __init__(self, experiment: Experiment) -> None:
         radio = experiment.radio
         self._experiment = experiment
-        self._component = load(KEY, radio.channel)
         self._function = bind_first(KEY, radio.channel, thaw(radio.options), takes="hearsay.ChannelState")
         self.name = f"{KEY} = {short(radio.channel)}"
         self.memory: dict[Any, Any] = {}
         self.next_round = 0
-        self._num_calls = 0
-        self._watched_calls = CHECKED_ROUNDS if is_watched else ()
         self._before_call: dict[str, Any] | None = None
         """With a script, which saves its state amid a round and begins that round again."""
 
@@ -53,20 +45,11 @@ class CustomChannel:
         """Return the `quality_table` of a round; raises BadInput."""
         if self._experiment.has_script:
             self._before_call = self.snapshot()
-        self._num_calls += 1
         self.next_round = state.round + 1
-        is_watched = self._num_calls in self._watched_calls
-        watch = watching(self._component) if is_watched else nullcontext(list[str]())
         # Code of papers often draws from global generators, and takes logarithms of silent senders' SNRs.
         seed = sub_seed(self._experiment.seed, Purpose.CHANNEL, a=self.next_round)
-        with seeded(seed), np.errstate(divide="ignore", invalid="ignore"), watch as found:
-            table = self._table(state)
-        if found:
-            warn(
-                f"{self.name}: {found[0]}, so devices may disagree, and a repeated or resumed run may "
-                "differ; keep its state in state.memory, and draw only from state.rng"
-            )
-        return table
+        with seeded(seed), np.errstate(divide="ignore", invalid="ignore"):
+            return self._table(state)
 
     def _table(self, state: ChannelState) -> Floats:
         where = f"{self.name}: round {state.round}"

@@ -1,19 +1,15 @@
 """The energy that a device harvests in a round: a given number, or the result of a user's function."""
 
-from contextlib import nullcontext
 from functools import partial
 from math import inf, isfinite
 from numbers import Real
 
 from node.learning.global_state.seeded import seeded
-from node.radio.hidden_state import watching
-from node.radio.transceivers import CHECKED_ROUNDS
-from protocol.components.loader import bind, load, locate_error, short
+from protocol.components.loader import bind, locate_error, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.base.per_device import numbers
 from protocol.experiment.experiment import Experiment
-from protocol.host.notes import warn
 from protocol.link.budgets.battery import Battery, charge_and_capacity_j
 from protocol.radio.hardware import Drawn
 from protocol.random_streams import Purpose, stream
@@ -41,14 +37,11 @@ def harvest_j(experiment: Experiment, device: int, round_: int) -> float:
     given = {"device": device, "round": round_, "rng": rng, "seed": seed}
     function = bind(KEY, harvest, given, thaw(experiment.budget.options))
     where = f"{KEY} = {short(harvest)}: round {round_}: device {device}"
-    watch = watching(load(KEY, harvest)) if round_ + 1 in CHECKED_ROUNDS else nullcontext(list[str]())
     try:
-        with seeded(int(rng.integers(2**63))), watch as hidden:  # papers often use global generators
+        with seeded(int(rng.integers(2**63))):  # papers often use global generators
             found = function()
     except Exception as error:  # noqa: BLE001  # of the user's code
         raise BadInput(f"{where}: {locate_error(error)}") from None
-    if hidden:
-        warn(f"{KEY} = {short(harvest)}: {hidden[0]}, so a repeated or resumed run may differ; draw from rng")
     if getattr(found, "ndim", None) == 0 and hasattr(found, "item"):
         found = found.item()
     if not (isinstance(found, Real) and 0 <= float(found) < inf):

@@ -8,14 +8,12 @@ from typing import TypeAlias
 import numpy as np
 
 from node.learning.global_state.seeded import seeded
-from node.radio.hidden_state import watching
 from node.radio.superposition import TensorSum
 from protocol.arrays import Floats
-from protocol.components.loader import bind_first, load, short
+from protocol.components.loader import bind_first, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.radio import Radio
-from protocol.host.notes import warn
 from protocol.radio.analog import NO_PATH_SNR
 from protocol.radio.transceiver import AnalogBlock, InvalidEstimate, Sender, Slot, invert_channels
 
@@ -23,20 +21,13 @@ KEY = "radio.transceiver"
 MAX_SHARE = 1 + 1e-5
 """The power limit, with room for rounding in float32."""
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
-CHECKED_ROUNDS = (2, 4, 8)
-"""In these rounds of a device, counted from 1, the first block is watched; round 1 may fill caches."""
 
 Transceiver: TypeAlias = Callable[[Slot, int, Sequence[Sender], TensorSum], Sequence[float]]
 
 
-def transceiver_of(radio: Radio, *, is_checked: bool = False) -> Transceiver:
-    """Return the transceiver of an analog radio; raises BadInput.
-
-    is_checked: whether a custom one causes a warning if its results do not repeat.
-    """
-    if not is_custom(radio.transceiver):
-        return _built_in
-    return _Checked(radio) if is_checked else _Custom(radio)
+def transceiver_of(radio: Radio) -> Transceiver:
+    """Return the transceiver of an analog radio; raises BadInput."""
+    return _Custom(radio) if is_custom(radio.transceiver) else _built_in
 
 
 def _built_in(slot: Slot, index: int, senders: Sequence[Sender], vectors: TensorSum) -> Sequence[float]:
@@ -96,28 +87,3 @@ class _Custom:
         if (shares > 0).any() and not vectors.has_estimate:
             raise BadInput(f"{where}, devices send, but it adds no estimate; call block.add or add_signals")
         return np.where(shares > 0, np.minimum(shares, 1) if self._limits_peak else shares, nan)
-
-
-class _Checked(_Custom):
-    """A user's transceiver that is watched in a few blocks for state that a resumed run would lack."""
-
-    def __init__(self, radio: Radio) -> None:
-        super().__init__(radio)
-        self._component = load(KEY, radio.transceiver)
-        self._round = -1
-        self._num_rounds = 0
-
-    def _shares(self, block: AnalogBlock, vectors: TensorSum) -> Floats:
-        is_new_round = block.round != self._round
-        self._round = block.round
-        self._num_rounds += is_new_round
-        if not (is_new_round and self._num_rounds in CHECKED_ROUNDS):
-            return super()._shares(block, vectors)
-        with watching(self._component) as found:
-            shares = super()._shares(block, vectors)
-        if found:
-            warn(
-                f"{self._name}: {found[0]}, so a repeated or resumed run may differ; keep its state in "
-                "block.memory, and draw only from block.rng"
-            )
-        return shares

@@ -1,17 +1,19 @@
 """The time between `join` and the first exchange, in which a script may load what it starts from."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
+import torch
 from torch import nn
 
+from node.host.pieces import in_pieces
 from node.rounds.averager import Averager
 from node.script.checks.agreement import Agreement, StartRecord
-from node.script.checks.meanings import Meanings
-from node.script.checks.sketch import sketch_of
 from node.script.model import ScriptModel
 from node.script.shard_record import shard_record
 from node.script.snapshot import snapshot
 from node.script.start_terms import StartTerms
+
+SKETCH_SIZE = 7
 
 
 class Beginning:
@@ -38,7 +40,7 @@ class Beginning:
         model.gather_frozen_()
         frozen = [one for one in model.frozen.tensors().values() if isinstance(one, nn.Parameter)]
         if not self._averager.secure:  # the weights may be the site's own
-            self._loaded = sketch_of([model.parameters, *(one for one in frozen if one.is_floating_point())])
+            self._loaded = _sketch([model.parameters, *(one for one in frozen if one.is_floating_point())])
         # The first batch has changed the running statistics already, and the start must be a common one.
         statistics = model.x[len(model.parameters) :]
         [own] = snapshot([statistics])
@@ -67,11 +69,18 @@ def announce_late(averager: Averager, terms: StartTerms, round_: int) -> None:
 
 
 def _announce(agreement: Agreement, terms: StartTerms, record: StartRecord) -> None:
-    own = agreement.meanings = terms.meanings.read() if terms.meanings else Meanings()
-    # A buffer may hold statistics of any number of rows.
-    released = own if terms.gate.min_count == 1 else Meanings(own.configuration)
-    record = record.with_meanings(released)
+    record = record.model_copy(update={"meanings": terms.read_meanings()})
     if terms.gate.record:
-        names = [*released.configuration, *list(released.buffers)[: len(record.buffers)]]
-        terms.gate.record.add("compared", {**dict(record), "hashed_names": names})
+        terms.gate.record.add("compared", dict(record))
     agreement.announce(record)
+
+
+def _sketch(weights: Iterable[torch.Tensor]) -> tuple[float, ...]:
+    """Return a few sums of values. Their relative distance is about that of two models."""
+    sums = torch.zeros(SKETCH_SIZE, dtype=torch.float64)
+    for tensor in weights:
+        for (piece,) in in_pieces(tensor.detach().reshape(-1)):
+            padded = torch.nn.functional.pad(piece.double(), (0, -len(piece) % (2 * SKETCH_SIZE)))
+            plus, minus = padded.view(-1, 2, SKETCH_SIZE).sum(0).cpu()  # a common offset would hide the rest
+            sums += plus - minus
+    return tuple(sums.nan_to_num().tolist())

@@ -212,8 +212,6 @@ class LocalSteps:
         self._costs.step(num_samples)
         if loss is not None:
             self.losses.append(loss.detach() if isinstance(loss, torch.Tensor) else loss)
-            if self.number == 1:
-                self._checks.classifier.inspect(loss)
 
     def summarise(self) -> Trained | None:
         """Stop measuring, and return the loss and the cost of the steps; None if none counts."""
@@ -236,7 +234,7 @@ class LocalSteps:
         model.gather_(trained=trained is not None)
         if (counted := self._counted_x) is not model.x:  # a script may also train without an optimiser
             model.revert_(counted, trained=trained is not None)
-        self._checks.before_exchange(self.num_counted)
+        self._checks.before_exchange()
         if unscaled is not None:
             unscaled.copy_(model.x)
         if self._weight != 1 and self.start is not None:
@@ -260,7 +258,6 @@ class LocalSteps:
             self.num_not_finite = 0 if isfinite(loss) else self.num_not_finite + 1
             if not 0 < self.num_not_finite <= MAX_SKIPPED:
                 losses.append(loss)
-        self._checks.classifier.add_round(losses)
         return sum(losses) / len(losses) if losses else None
 
     def state_dict(self) -> State:

@@ -127,7 +127,7 @@ class OverlappedRounds(ScriptRounds):
         if has_moved:
             model.scatter_()
             model.gather_()  # the script's tensors may have rounded it
-        if steps_hash := self._checks.after_exchange(None):
+        if steps_hash := self._checks.after_exchange():
             self._reports.fields["steps_hash"] = steps_hash
         _swap_(model.x, guess)
 

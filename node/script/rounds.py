@@ -93,7 +93,6 @@ class ScriptRounds:
         self._received: torch.Tensor | None = None
         """The model with which the device has joined a running run, until it has trained a round."""
         self._checks = checks
-        self.inspect_loss = checks.classifier.inspect
         self._steps_missed = 0
         self._num_followed = 0
         self._calls = ScriptCalls(
@@ -158,7 +157,6 @@ class ScriptRounds:
             self.stored.watch.note_position()
         with suppress(Leave), self._heartbeat_thread, plain_torch():  # the next call of the peer raises it
             self._accept_loaded_weights()
-            self._checks.before_first_step()
             self.stored.watch.before_first_step()
 
     def _accept_loaded_weights(self) -> None:
@@ -290,7 +288,7 @@ class ScriptRounds:
 
     def close(self) -> None:
         """End an unfinished round, and take part in the closing rounds and the calls of other devices."""
-        aggregation, peers, reducer = self._experiment.aggregation, self._averager.peers, self._calls.reducer
+        aggregation, reducer = self._experiment.aggregation, self._calls.reducer
         if self._closed_at == self.rounds_done and not self._steps.number:
             with suppress(Terminated):  # the model is final
                 self._heartbeat_thread.check()
@@ -309,8 +307,6 @@ class ScriptRounds:
             if has_chosen:
                 self._model.gather_()
                 self._final_weights = FinalWeights(self._model.x, self._checks.end(is_stopped=False))
-            elif self._steps.number and all(map(peers.is_gone, peers.neighbours)):
-                self._checks.end(is_stopped=False)  # it warns if the last steps need an average
             if self._steps.number:
                 self._end_steps()
             try:
@@ -679,7 +675,7 @@ class ScriptRounds:
         self.rounds_done += 1
         self._has_rested = not (learned.trained or self.trains)
         self._ranks.add_round(self.rounds_done, pending)
-        if steps_hash := self._checks.after_exchange(pending.build):
+        if steps_hash := self._checks.after_exchange():
             self._reports.fields["steps_hash"] = steps_hash
 
     def _attend(self) -> None:

@@ -1,10 +1,12 @@
 """What a script's device adds to its model's file and tells its neighbours, as far as its site allows."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from node.control.supervisor import Supervisor
 from node.lifecycle.connecting import Session
-from node.script.checks.meanings import OwnMeanings
+from node.script.checks.meanings import meanings_of
 from node.script.model import ScriptModel
 from node.script.trainer_facts import trainer_facts
 from node.site.gate import Gate
@@ -19,8 +21,8 @@ class StartTerms:
     gate: Gate
     compares_data: bool
     planned_steps: int | None = None
-    meanings: OwnMeanings | None = None
-    """None if the devices do not average."""
+    read_meanings: Callable[[], dict[str, str]] = dict
+    """It finds none if the devices do not average."""
 
 
 def start_terms(session: Session[Supervisor], model: ScriptModel) -> StartTerms:
@@ -32,7 +34,8 @@ def start_terms(session: Session[Supervisor], model: ScriptModel) -> StartTerms:
         return StartTerms(session.gate, compares_data)
     facts = trainer_facts()
     planned_steps = facts.planned_steps if session.welcome.device in learners(experiment) else None
-    return StartTerms(session.gate, compares_data, planned_steps, OwnMeanings(model, facts.processor))
+    read_meanings = partial(meanings_of, model.joined, facts.processor)
+    return StartTerms(session.gate, compares_data, planned_steps, read_meanings)
 
 
 def store_processor_(model: ScriptModel, gate: Gate) -> None:

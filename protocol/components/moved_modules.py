@@ -46,7 +46,6 @@ MOVED = {
     "node.learning.tasks": "node.workloads.tasks",
     "node.learning.trained": "node.workloads.trained",
     "node.learning.trial": "node.workloads.trial",
-    "node.learning.unused_results": "node.workloads.unused_results",
     "protocol.experiment.files.own_options": "protocol.experiment.files.custom_options",
     "protocol.host.own_code": "protocol.components.loader",
     "protocol.host.own_imports": "protocol.components.imports",

@@ -168,11 +168,7 @@ def watched_steps(*settings):
     seen["steps"] = []
     watching = (f"task.kind={__file__}:Watching", "training.batch_size=2", "device.cycles_per_sample=1000")
     table = own_data("persons") | {"training": {"local_epochs": 1, "evaluate_every": 0}}
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(
-            "node.builtin.assembly.unused_results", lambda *_: ()
-        )  # its trial would count as a step
-        run = rehearse(standing_in(*watching, *settings, table=table))
+    run = rehearse(standing_in(*watching, *settings, table=table))
     steps = defaultdict(list)
     for (person,), *step in seen["steps"]:
         steps[person].append(tuple(step))

@@ -3,15 +3,13 @@
 import numpy as np
 import pytest
 
-import hearsay
 from coordinator.network.network import lay_out
 from coordinator.results.log.events import Consensus
 from coordinator.results.sink import metrics_by_round
 from node.workloads.data.datasets import forget_data, open_all
-from node.workloads.tasks import create_task
-from node.workloads.trained import build_untrained
-from node.workloads.unused_results import unused_results
+from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
+from protocol.wire.codecs.number_format import custom_format
 from tests.support.builders import make_report
 
 GRAPHS = """
@@ -60,52 +58,9 @@ def test_graphs(write, tmp_path, monkeypatch, returned, fixed, changing):
 
 
 PARTS = """
-from collections import namedtuple
-from itertools import repeat
-
 import numpy as np
-import torch
-from torch.optim.lr_scheduler import LinearLR
 
 import hearsay
-from node.learning.supervised import Classification
-
-Outputs = namedtuple("Outputs", "logits aux_logits")
-
-class Heads(torch.nn.Linear):
-    def __init__(self, sample_shape, num_classes, aux=True):
-        super().__init__(sample_shape[0], num_classes)
-        self.aux = aux
-    def forward(self, x):
-        logits = super().forward(x)
-        return Outputs(logits, 2 * logits if self.aux else None)
-
-NORM = torch.nn.BatchNorm1d(10)
-
-def reusing(sample_shape):
-    return torch.nn.Sequential(torch.nn.Linear(sample_shape[0], 10), NORM)
-
-def warming(parameters, hooked=False):
-    optimiser = torch.optim.SGD(parameters, lr=0.4)
-    scheduler = LinearLR(optimiser, start_factor=0.25)
-    if hooked:
-        optimiser.register_step_post_hook(lambda *_: scheduler.step())
-    return optimiser
-
-class Batches(Classification):
-    def __init__(self, number=0):
-        self.number = number
-    def batches(self, model, data, generator):
-        yield from repeat(data, self.number) if self.number else repeat(data)
-
-class Listed(Classification):
-    def batches(self, model, data, generator):
-        return [data] * 2000
-
-class Scaling(Listed):
-    def prepare(self, data, generator):
-        data.x.div_(255)
-        return data
 
 class Levels(hearsay.NumberFormat):
     def __init__(self, top):
@@ -133,17 +88,6 @@ SMALL = 'devices = 2\nrounds = 1\n[model]\nkind = "mlp"\n[data]\nkind = "synthet
 @pytest.mark.parametrize(
     ("settings", "wanted"),
     [
-        ("model.kind=parts:Heads", "its outputs aux_logits are not used"),
-        ("model.kind=parts:Heads model.aux=false", ""),
-        ("training.optimiser=parts:warming", "scheduler is not used, and leaves the learning rate at 0.1;"),
-        ("training.optimiser=parts:warming training.hooked=true", ""),
-        ("task.kind=parts:Batches task.number=7", "7 batches in a round, of which only the first 5 are used"),
-        ("task.kind=parts:Batches task.number=5", ""),
-        ("task.kind=parts:Batches", ""),
-        ("task.kind=parts:Listed", "2,000 batches in a round"),
-        ("task.kind=parts:Scaling", "2,000 batches in a round"),
-        ("codec.kind=parts:Levels codec.top=1000", "from -1000 to 1000, of which only the lowest byte"),
-        ("codec.kind=parts:Levels codec.top=127", ""),
         ("data.kind=parts:data data.case=whole", ""),
         ("data.kind=parts:data data.case=labels", "test_y is not used without test_x"),
         ("data.kind=parts:data data.case=groups", "groups are not used with data.partition = iid"),
@@ -153,25 +97,20 @@ SMALL = 'devices = 2\nrounds = 1\n[model]\nkind = "mlp"\n[data]\nkind = "synthet
         ("data.kind=parts:data data.case=text", "text in samples that also have numbers is not used: site;"),
     ],
 )
-def test_components_of_a_device(write, tmp_path, settings, wanted):
+def test_data_sets(write, tmp_path, settings, wanted):
     (tmp_path / "parts.py").write_text(PARTS)
     forget_data()
     experiment = load(write(SMALL), settings.split())
-    [opened], schema = open_all(experiment, "classes")
-    samples = opened.share(schema).train
-    before = samples.whole().x.clone()
-    lines = unused_results(experiment, create_task(experiment.task), samples, schema)
-    assert samples.whole().x.equal(before)
-    lines += tuple(line for line in (*schema.notes, *schema.warnings) if "not used" in line)
+    _, schema = open_all(experiment, "classes")
+    lines = [line for line in (*schema.notes, *schema.warnings) if "not used" in line]
     assert [wanted in line for line in lines] == [True] * bool(wanted)
 
 
-def test_layers_that_a_function_reuses_keep_their_statistics(write, tmp_path):
-    (tmp_path / "parts.py").write_text(PARTS)
-    experiment = load(write(SMALL), ["model.kind=parts:reusing"])
-    [opened], schema = open_all(experiment, "classes")
-    unused_results(experiment, create_task(experiment.task), opened.share(schema).train, schema)
-    assert not build_untrained(experiment, schema).module[1].running_mean.any()
+def test_codes_that_do_not_fit_into_a_byte_are_refused(tmp_path):
+    (file := tmp_path / "parts.py").write_text(PARTS)
+    assert custom_format(f"{file}:Levels", (("top", 127),)).top == 127
+    with pytest.raises(BadInput, match="from -1000 to 1000, which do not fit into a byte; return uint8"):
+        custom_format(f"{file}:Levels", (("top", 1000),))
 
 
 def test_sinks_get_metrics_that_are_named_like_their_own_numbers():
@@ -181,12 +120,9 @@ def test_sinks_get_metrics_that_are_named_like_their_own_numbers():
 
 
 @pytest.mark.processes
-def test_run_shows_what_devices_and_sinks_drop(shell, write, tmp_path):
-    (tmp_path / "parts.py").write_text(PARTS)
+def test_run_shows_what_sinks_drop(shell, write, tmp_path):
     (tmp_path / "sinks.py").write_text("def lazy(rounds):\n    yield from rounds")
-    file = write(f'training.optimiser = "parts:warming"\nlog.sinks = ["sinks:lazy"]\n{SMALL}')
+    file = write(f'log.sinks = ["sinks:lazy"]\n{SMALL}')
     code, _, stderr = shell("run", file, "--no-figure", "--json", "--out", tmp_path / "run")
     assert code == 0, stderr
     assert "log.sinks = sinks:lazy: returns a generator, which is not used" in stderr
-    assert stderr.count("its scheduler is not used") == 1
-    assert any("its scheduler is not used" in one for one in hearsay.load(tmp_path / "run").summary.warnings)

@@ -21,8 +21,7 @@ from tests.support.rehearsal import scripted
 IN_DRY_RUN = {
     "loaded": "sums of any weights",
     "planned_steps": "planned number of steps",
-    "configuration": "hashes of the tokenizer's vocabulary and of entries",
-    "buffers": "sums of constant buffers",
+    "meanings": "hashes of the tokenizer's vocabulary and of the labels",
 }
 NOT_OF_DATA = {"round", "has_checkpoint", "is_late"}
 NEVER_SENT = {"data"}
@@ -51,7 +50,7 @@ def test_dry_run_has_a_line_for_all_that_a_trainer_adds():
     of_coordinator = ["metrics that the trainer logs during training", "tokenizer with its whole vocabulary"]
     assert [line for line in (*IN_DRY_RUN.values(), *of_coordinator) if line not in dry_run(1)] == []
     strict = dry_run(5, site_files="local")
-    assert [line for line in (IN_DRY_RUN["buffers"], *of_coordinator) if line in strict] == []
+    assert [line for line in of_coordinator if line in strict] == []
 
 
 @pytest.mark.parametrize("min_count", [1, 5])
@@ -88,9 +87,9 @@ def test_record_has_what_was_sent_and_min_count_keeps_values_of_unknown_rows(
         received = json.loads(log.read_text())["metrics_mean"]
     may_leave = min_count == 1
     [compared] = [one["content"] for one in events if one["event"] == "compared"]
-    assert compared.pop("hashed_names") == ["the tokenizer's vocabulary"] + ["mean_age"] * may_leave
+    assert list(compared["meanings"]) == ["the tokenizer's vocabulary"]
     assert [StartRecord(**compared)] * 2 == sent
-    assert (compared["planned_steps"], "47.25" in str(compared)) == (2, may_leave)
+    assert (compared["planned_steps"], "47.25" in str(compared)) == (2, False)
     assert totals["evaluation"]["last"]["metrics"] == {"accuracy": 0.5}
     assert ("in_training/reward" in received) == ("training_metrics" in totals) == may_leave
     assert totals["upload of device-0.safetensors"]["last"]["with_tokenizer"]

@@ -6,22 +6,20 @@ import random
 from ctypes import string_at
 from typing import Any
 from weakref import WeakValueDictionary
-from zlib import crc32
 
 import numpy as np
 import torch
 from numpy.random.mtrand import get_bit_generator, set_bit_generator
 
 from node.host.turns import current_turn, of_worker, once
-from node.learning.global_state.held_generators import held_generator
 from node.learning.global_state.module_variables import (
     Variables,
     copy_variables,
     find_variables,
     read_variables,
-    shared_arrays,
     write_variables,
 )
+from node.learning.global_state.object_state import held_generator
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
 from protocol.components.loader import file_of, scope_of
@@ -99,36 +97,6 @@ def _warn_of_generator(generator: str) -> None:
         f"the devices of a worker share {generator}, and may draw the same numbers; use the global "
         "generators, which are seeded for each device, or set resources.devices_per_process = 1"
     )
-
-
-class SharedArrays:
-    """The arrays of users' files that the devices of a worker share; create it before their first round."""
-
-    def __init__(self) -> None:
-        latest = next(reversed(once(_Snapshots).values()), {})
-        self._sums = [(array, _checksum(array)) for array in shared_arrays(latest)]
-
-    def warn_of_changes(self) -> None:
-        """Warn, once per worker, of those that have turned out to be state."""
-        sums, self._sums = self._sums, []
-        for array, before in sums:
-            if _checksum(array) != before:
-                warn(
-                    f"a custom component changed an array of shape {list(array.shape)} that all devices of a "
-                    "worker share; create it in the component's first call, or set "
-                    "resources.devices_per_process = 1"
-                )
-
-
-def _checksum(array: Any) -> int:  # noqa: ANN401
-    """Return a checksum of the bits; it reads pieces, since a view may be far larger than its memory."""
-    if isinstance(array, torch.Tensor):  # NumPy lacks bfloat16 and float8
-        dtype = {1: torch.uint8, 2: torch.int16}.get(array.element_size(), array.dtype)
-        array = array.detach().view(dtype).numpy(force=True)
-    checksum = 0
-    for piece in np.nditer(array, ["external_loop", "buffered", "zerosize_ok"]):
-        checksum = crc32(np.asarray(piece).tobytes(), checksum)
-    return checksum
 
 
 class _Trained(WeakValueDictionary[int, torch.Tensor]):

@@ -1,7 +1,10 @@
-"""Hashes the contents of a Python object, such as a data set, so that two hashes reveal a change."""
+"""Looks into the objects of users' code: hashes their contents, and finds their random generators."""
 
+import gc
+import random
+import sys
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from io import IOBase
@@ -13,31 +16,52 @@ from typing import Any
 import numpy as np
 import torch
 
-from node.learning.global_state.module_variables import GLOBAL_GENERATORS, is_users_class
+from node.learning.global_state.module_variables import (
+    GLOBAL_GENERATORS,
+    MAX_COPIED_ITEMS,
+    is_users_class,
+    users_modules,
+    variable_title,
+)
 
 SAMPLED_ITEMS = 256
 MAX_WHOLE_BYTES = 2**22
 SAMPLED_ELEMENTS = 4096
+_SCALARS = (NoneType, bool, int, float, str, bytes)
+_GENERATORS = (
+    np.random.Generator,
+    np.random.RandomState,
+    np.random.BitGenerator,
+    random.Random,
+    torch.Generator,
+)
 
 
-def state_hash(start: object, ignored: Iterable[int] = (), kinds: tuple[type, ...] = (object,)) -> bytes:
-    """Return a hash of all that an object holds, except the global generators and the objects with these ids.
-
-    Long containers and large arrays are sampled, so the time hardly depends on the size of a data set.
-    Of an object that is none of the `kinds`, only the type counts.
-    """
-    digest = sha256()
-    seen: dict[int, object] = dict.fromkeys((*ignored, *map(id, GLOBAL_GENERATORS)))
+def _walk(
+    start: object, parts_of: Callable[[Any], Iterable[object]], seen: dict[int, object]
+) -> Iterator[object]:
+    """Yield an object and all that it holds, except those in `seen`. Only scalars may come several times."""
     waiting = [start]
     while waiting:
         value = waiting.pop()
-        if type(value) in (NoneType, bool, int, float, str, bytes):
-            digest.update(value if isinstance(value, bytes) else f"{value!a} ".encode())
+        if type(value) in _SCALARS:
+            yield value
         elif id(value) not in seen:
             seen[id(value)] = value  # keeps a temporary alive, so that no other object gets its id
-            waiting.append(type(value).__name__)
+            yield value
             with suppress(Exception):  # a lock, a connection or an HDF5 file does not expose its state
-                waiting.extend(_parts(value) if isinstance(value, kinds) else ())
+                waiting.extend(parts_of(value))
+
+
+def state_hash(start: object, ignored: Iterable[int] = ()) -> bytes:
+    """Return a hash of all that an object holds, except the global generators and the objects with these ids.
+
+    Long containers and large arrays are sampled, so the time hardly depends on the size of a data set.
+    """
+    digest = sha256()
+    for value in _walk(start, _parts, dict.fromkeys((*ignored, *map(id, GLOBAL_GENERATORS)))):
+        shown = value if type(value) in _SCALARS else type(value).__name__
+        digest.update(shown if isinstance(shown, bytes) else f"{shown!a} ".encode())
     return digest.digest()
 
 
@@ -72,3 +96,31 @@ def _elements(array: Any) -> object:  # noqa: ANN401
     if isinstance(array, torch.Tensor):  # NumPy lacks bfloat16
         array = array.detach().flatten().contiguous().view(torch.uint8).numpy(force=True)
     return array.ravel().tolist() if array.dtype == object else array.tobytes()
+
+
+def held_generator() -> str:
+    """Describe the first variable of users' modules that leads to a generator; empty if there is none.
+
+    A worker imports a module only once, so its devices would all start from the same state of such a
+    generator, even of one without a seed.
+    """
+    scopes = gc.get_referents(*sys.modules.values())  # a library's function must not lead to its globals
+    seen = {id(skipped): skipped for skipped in (*scopes, *GLOBAL_GENERATORS)}
+    for module in users_modules():
+        for name, value in vars(module).copy().items():
+            if not name.endswith("__") and any(map(_has_random_state, _walk(value, _referents, seen))):
+                return f"the random generator in {variable_title(name, vars(module))}"
+    return ""
+
+
+def _has_random_state(value: object) -> bool:
+    return isinstance(value, _GENERATORS) and not isinstance(value, random.SystemRandom)
+
+
+def _referents(value: object) -> list[object]:
+    """Return what a value holds. Unlike a worker's copier, this also looks into the objects of libraries."""
+    if isinstance(value, ModuleType | Logger) or (isinstance(value, type) and not is_users_class(value)):
+        return []
+    if isinstance(value, np.ndarray) and value.dtype == object:  # the garbage collector does not see these
+        return list(value.flat[:MAX_COPIED_ITEMS])
+    return gc.get_referents(value)[:MAX_COPIED_ITEMS]  # a longer container is data

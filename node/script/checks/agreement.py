@@ -13,21 +13,17 @@ from pydantic import BaseModel, ValidationError
 
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
-from node.script.checks.meanings import Meanings
-from node.transport.envelopes import INLINE_BYTES
 from protocol.host.notes import warn
 from protocol.wire.notice import Notice, Position, Status
 
 ROUNDING = 1e-4
 """Relative difference between models that processors or number formats may cause."""
-MAX_RECORD_BYTES = INLINE_BYTES - len(Notice(Position(0), Status.STARTED).pack())
-"""A record must fit into an envelope of torch.distributed. Further frames could fill a short send queue."""
 MIN_SHARE_OF_STEPS = 0.8
 """A loop may be this much shorter than another without a warning, since shards are seldom quite equal."""
 
 
 class StartRecord(BaseModel, frozen=True):
-    """What must be equal on all devices that start together."""
+    """What must be equal on all devices that start together. It must fit into an envelope of a transport."""
 
     round: int
     has_checkpoint: bool
@@ -37,26 +33,22 @@ class StartRecord(BaseModel, frozen=True):
     data: frozenset[str]
     """The fingerprints of the data sets that it has split."""
     planned_steps: int | None = None
-    """The length of a trainer's loop; None for a plain loop, and in release 0.6."""
-    configuration: str = ""
-    """As `Meanings` packs it; empty in release 0.6, like the buffers."""
-    buffers: dict[str, tuple[float, ...]] = {}
+    """The length of a trainer's loop; None for a plain loop."""
+    meanings: dict[str, str] = {}
+    """The result of `meanings_of`."""
     is_late: bool = False
-    """Whether the device has joined a running run; only its configuration and buffers are compared."""
-
-    def with_meanings(self, meanings: Meanings) -> "StartRecord":
-        """Return the record with fingerprints, as far as it has room for them."""
-        configuration = meanings.packed_configuration()
-        buffers = meanings.packed_buffers()
-        while True:
-            record = self.model_copy(update={"configuration": configuration, "buffers": buffers})
-            if not buffers or len(record.model_dump_json()) <= MAX_RECORD_BYTES:
-                return record
-            buffers.popitem()
+    """Whether the device has joined a running run; only its meanings are compared."""
 
 
 def differences(own: StartRecord, other: StartRecord) -> Iterator[str]:
     """Yield a warning for each difference; both devices find the same words."""
+    if names := [name for name, one in own.meanings.items() if other.meanings.get(name, one) != one]:
+        yield (
+            f"the devices differ in {' and '.join(names)}, so the averaged weights mean something else on "
+            "each; use one tokenizer, and sort lists of labels"
+        )
+    if own.is_late or other.is_late:
+        return
     if own.round != other.round:
         first, last = sorted((own.round, other.round))
         yield (
@@ -102,8 +94,6 @@ class Agreement:
         self._peers = peers
         self._neighbours = neighbours
         self._local_steps = local_steps
-        self.meanings = Meanings()
-        """Those of this device, including any that it does not send."""
         self._own: StartRecord | None = None
         self._others: list[StartRecord] = []
         self._late = deque[StartRecord](maxlen=len(peers.neighbours))
@@ -130,10 +120,7 @@ class Agreement:
     def _compare(self) -> None:
         if self._own is None:
             return
-        together = [] if self._own.is_late else self._others
-        lines = {line for other in together for line in differences(self._own, other)}
-        for other in (*self._others, *self._late):
-            lines.update(self.meanings.differences(other.configuration, other.buffers))
+        lines = {line for other in (*self._others, *self._late) for line in differences(self._own, other)}
         # The neighbours are also compared with each other, since a base station has no length of its own.
         lengths = unequal_lengths([self._own, *self._others], self._local_steps)
         if lengths and not self._has_named_lengths:

@@ -1,7 +1,7 @@
 """Follows a script's model through steps and exchanges, and warns where training and averaging part."""
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from hashlib import blake2b
 from threading import get_ident
 from typing import NamedTuple
@@ -13,11 +13,8 @@ import torch
 from torch.optim import Optimizer
 
 from node.host.checkpoint import State
-from node.script.checks.classifier import ClassifierLosses
-from node.script.checks.learning import Learning, has_foreign_moments
-from node.script.checks.probe import SAMPLE_SIZE, Probe, Row, checksum, name_tensors, on_host, sketch
+from node.script.checks.probe import SAMPLE_SIZE, Probe, Row, checksum, name_tensors, on_host
 from node.script.checks.samplers import sampler_warnings
-from node.script.checks.stale_gradients import StaleGradients
 from node.script.checks.unaveraged import UnaveragedTraining
 from node.script.checks.unshared import (
     Unshared,
@@ -30,12 +27,10 @@ from node.script.checks.unshared import (
 from node.script.group import Group
 from node.script.model import ScriptModel
 from node.script.optimiser_state import SECOND_MOMENTS
-from node.script.shard_record import shard_record
 from node.script.step_hooks import AFTER_STEP, BEFORE_STEP, HookHandle, uncompiled
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
-from protocol.wire.messages.from_device import IDENTICAL_STEPS, Report
 
 CHECK_EVERY = 256
 """Rounds between two full checks; before that, they are in rounds 1, 2, 4, 8 and so on."""
@@ -43,18 +38,17 @@ MAX_WATCHED_STEPS = 8
 """Steps of such a round after which the parameters are sampled."""
 MIN_STEPS = 5
 """Steps after which a momentum no longer resembles weights that began at zero."""
+MAX_UPDATES = 8
+"""Steps of each optimiser per `peer.step()`; the critic of a GAN often takes five."""
 MAX_IDLE_STEPS = 100
 MAX_LOGGED = 4096
-MAX_DRIFT = 0.01
-"""Share of the distance from the first model; on non-IID digits, less costs a few points of accuracy."""
-MOMENTUM_STEPS = 20
 ROUNDING = 1e-5
 _PLAIN_STATE = (
     *("_first", "_own", "_expected", "_mark", "_marked", "_checksum", "_averaged", "_scored", "_warned"),
     *("_num_rounds", "_num_steps", "_num_counted", "_num_optimisers"),
-    *("_has_trained", "_has_torch_step", "_knows_start", "_is_full"),
+    *("_has_trained", "_has_torch_step", "_is_full"),
 )
-"""Stored epochs have these names, and those of the attributes of `Learning` and `ClassifierLosses`."""
+"""Stored epochs have these names."""
 
 
 def _fingerprint(row: Row) -> int:
@@ -78,7 +72,6 @@ class _Logged(NamedTuple):
     """A model for which the script has logged metrics."""
 
     metrics: dict[str, float]
-    drifts: bool
     step: int = 0
 
 
@@ -103,11 +96,8 @@ class Checks:
         self._unaveraged = UnaveragedTraining(model, experiment.model)
         if allows_unaveraged or not self._averages:
             self._unaveraged.remove()
-        self.learning = Learning(self._probe)
-        self.classifier = ClassifierLosses()
-        self._stale_gradients = StaleGradients()
-        self._knows_start = False
-        """Whether the first sample is known to be the one from which the first step has started."""
+        self._num_updates = 0
+        """Optimiser steps that have changed averaged parameters."""
         self._rows = WeakKeyDictionary[Optimizer, list[int]]()
         """The averaged parameters of each optimiser that has taken a step, whether `join` got it or not."""
         self._num_optimisers = 0
@@ -141,11 +131,7 @@ class Checks:
         """Accept the model as it is: the first one, or that of a checkpoint."""
         self._first = self._own = self._probe.read()
         self._checksum = checksum(self._model.parameters)
-        self._sketches = [sketch(self._model.parameters)]
-        """Of the first model, and then of the trained one; empty once they have been compared."""
         self._last: _Exchange | None = None
-        self._earlier: list[_Exchange] = []
-        """The exchanges of the last two full checks."""
         self._expected: Float32s | None = None
         """The sample as the exchange or an optimiser has left it."""
         self._stepped: list[int] | None = None
@@ -158,21 +144,18 @@ class Checks:
         """Return what the checks know between two rounds. It decides the scores of a restored best model."""
         return {
             "plain": {name: getattr(self, name) for name in _PLAIN_STATE},
-            "exchanges": [*self._earlier, self._last] if self._last else [],
+            "exchanges": [self._last] if self._last else [],
             "logged": self._logged,
-            "learning": {name: value for name, value in vars(self.learning).items() if name != "_probe"},
-            "classifier": vars(self.classifier),
+            "learning": {"num_updates": self._num_updates},
         }
 
     def load_state_dict(self, state: State) -> None:
         """Continue from such a state, once the model has its values."""
-        vars(self).update(state["plain"])
-        vars(self.learning).update(state["learning"])
-        vars(self.classifier).update(state["classifier"])
-        self._earlier = [_Exchange(*one) for one in state["exchanges"]]
-        self._last = self._earlier.pop() if self._earlier else None
-        self._logged = {model: _Logged(*one) for model, one in state["logged"].items()}
-        self._sketches = []
+        vars(self).update({name: state["plain"][name] for name in _PLAIN_STATE})
+        self._num_updates = state["learning"]["num_updates"]
+        # Epochs of release 0.10 also have earlier exchanges, and a flag between metrics and step.
+        self._last = _Exchange(*state["exchanges"][-1]) if state["exchanges"] else None
+        self._logged = {model: _Logged(one[0], one[-1]) for model, one in state["logged"].items()}
         self._watch_steps(is_on=self._is_full)
 
     @property
@@ -183,12 +166,12 @@ class Checks:
     @property
     def is_idle(self) -> bool:
         """Whether the script cannot have trained yet, so that only loading has changed its model."""
-        return not self.learning.num_updates and (bool(self._given) or not self._must_train)
+        return not self._num_updates and (bool(self._given) or not self._must_train)
 
     @property
     def skips_steps(self) -> bool:
         """Whether the optimisers of `join` have taken no step, so that only loading has changed the model."""
-        return bool(self._given) and not self.learning.num_updates
+        return bool(self._given) and not self._num_updates
 
     def has_other_weights(self) -> bool:
         """Return whether weights have been loaded since `restart`: most of them, or a wholly new layer.
@@ -207,20 +190,10 @@ class Checks:
             )
         return bool(sizes[is_changed].sum() > 0.5 * sizes.sum() or (is_changed & is_new).any())
 
-    def before_first_step(self) -> None:
-        """Check what the script has loaded into its optimisers."""
-        self._knows_start = True
-        if not self._model.optimiser_state.keys and any(map(has_foreign_moments, self._given)):
-            self._warn(
-                "Adam's loaded moments do not belong together, so its steps will be far too large; in "
-                "torch.distributed.checkpoint, give the optimiser of each device a key of its own"
-            )
-
     def remove(self) -> None:
         """Stop following the optimisers."""
         self._pre_hook.remove()
         self._unaveraged.remove()
-        self._stale_gradients.remove()
         self._watch_steps(is_on=False)
 
     def _watch_steps(self, *, is_on: bool) -> None:
@@ -237,9 +210,6 @@ class Checks:
             self._num_counted += 1
         self._num_steps += 1
         self._steps_in_round += 1
-        self.learning.step(self._num_optimisers)
-        if not self._stale_gradients.is_over:
-            self._check_gradients()
         if self._stepped is None:  # a step without an optimiser
             self._expected = None
         if ends_round:
@@ -253,19 +223,9 @@ class Checks:
                         "the model", "by the next step, which starts from a copy of the weights"
                     )
 
-    def _check_gradients(self) -> None:
-        rows = [row for own in self._rows.values() for row in own]
-        if self._num_optimisers != 1 or not rows or self._group.size > 1:
-            self._stale_gradients.remove()
-        elif self._stale_gradients.are_found(self._probe.tensor(rows[-1]), self.learning.num_updates):
-            self._warn("gradients add up over the optimiser's steps; call zero_grad() after each step")
-
-    def before_exchange(self, num_steps: int) -> None:
-        """Check the model after so many local steps that count; x has its values."""
+    def before_exchange(self) -> None:
+        """Check the model after the local steps of a round; x has its values."""
         self._own = self._probe.read(is_gathered=True)
-        if self._last or self._knows_start:
-            before = self._last.average if self._last else self._first
-            self.learning.add_round(before, self._own, num_steps)
         if self._stepped:
             self._compare(self._own, self._stepped)
         if not self._has_trained and (total := checksum(self._model.parameters)) != self._checksum:
@@ -278,21 +238,13 @@ class Checks:
                 for one in tensors_in(getattr(optimiser, "state", None), 2)
             )
             self._steps_hash = blake2b(b"%d" % total + self._own.tobytes(), digest_size=8).hexdigest()
-        if self._sketches and self._has_trained and self._num_counted > 1:
-            self._sketches[1:] = [sketch(self._model.parameters)]
         if self._is_full:
             self._check_all(has_ended=False)
 
-    def after_exchange(self, build: Callable[[dict[str, float]], Report] | None) -> str:
-        """Note the average; return the `steps_hash` for the report, which `build` returns if it is known."""
+    def after_exchange(self) -> str:
+        """Note the average; return the `steps_hash` for the report."""
         self._note_average()
-        if self._is_full and self._last:
-            self._earlier = [*self._earlier[-1:], self._last]
         steps_hash, self._steps_hash, self._steps_in_round = self._steps_hash, "", 0
-        if len(self._sketches) > 1:
-            if build and self._equals_neighbours(build({}), *self._sketches):
-                warn(IDENTICAL_STEPS)
-            self._sketches = []
         self._num_rounds += 1
         self._is_full = is_checked_round(self._num_rounds + 1)
         if self._is_full or self._post_hook:
@@ -324,22 +276,18 @@ class Checks:
 
     def log(self, metrics: dict[str, float]) -> None:
         """Note which model these metrics are of."""
-        self.classifier.log(metrics)
         model = self._identify()
         self._scored |= dict.fromkeys(metrics, (self._num_steps, model))
         known = self._logged.pop(model, None)
-        is_average = self._last is not None and model == _fingerprint(self._last.average[self._marked])
         is_trained = self._mark is None or model == _fingerprint(self._mark)
         if known:
             self._logged[model] = known._replace(metrics=known.metrics | metrics)
         elif self._model.optimiser_state.is_evaluating:
-            self._logged[model] = _Logged(metrics, self._steps_in_round > 0, self._num_steps)
+            self._logged[model] = _Logged(metrics, self._num_steps)
             if self._steps_in_round:  # it is no restored model, so the closing exchange averages it
                 self._mark = self._probe.read_row(self._marked)
         elif is_trained:
-            is_early = self._last is None or self._num_steps < MOMENTUM_STEPS
-            drifts = not is_average and (is_early or self._drifts())
-            self._logged[model] = _Logged(metrics, drifts, self._num_steps)
+            self._logged[model] = _Logged(metrics, self._num_steps)
         if len(self._logged) > MAX_LOGGED:
             del self._logged[next(iter(self._logged))]
 
@@ -348,37 +296,18 @@ class Checks:
         self._check_all(has_ended=True)
         model, (restored, names) = self._identify(), self.find_other_weights()
         self._averages &= not is_stopped  # a stop may come amid a step or an exchange
-        if restored and restored.drifts:
-            self._warn(
-                "the saved model is an earlier one from within a round, and may lean towards the device's "
-                "own data; call peer.average() before each evaluation, or evaluate only after a multiple of "
-                f"training.local_steps = {self._experiment.training.nominal_local_steps} steps"
-            )
-        elif names:
+        if names:
             self._warn(
                 f"{'the model' if self._steps_in_round else names}: overwritten after the last exchange, so "
                 "the saved model is not the average; load other weights only after leaving the run, or "
                 "follow an EMA or SWA with peer.average(exact=True)"
             )
-        elif not restored and (self._steps_in_round or self._mark is None) and self._drifts():
+        if self._num_updates > MAX_UPDATES * self._num_optimisers * self._num_steps > 0:
             self._warn(
-                "the last steps were not averaged, so the saved model leans towards the device's own data; "
-                "call peer.step() after each step, and peer.average() on all devices after the last one"
+                "the optimiser takes far more steps than peer.step() counts, so the devices average too "
+                "seldom; call peer.step() after each optimiser.step(), and set training.local_steps for "
+                "longer rounds"
             )
-        if self._has_trained and self._must_train and not self._warned:  # other warnings name the cause
-            optimised = {row for rows in self._rows.values() for row in rows}
-            lines = list(self.learning.final_warnings(optimised))
-            if unfrozen := self._unfrozen_in_vain():
-                lines.append(
-                    f"{name_tensors(unfrozen)}: were unfrozen, but no optimiser changes them; add them to "
-                    "it, and list them in model.shared"
-                )
-            if self._num_optimisers == 1 and self._model.is_finite:
-                lines += self.classifier.warnings(
-                    self._experiment.devices, are_data_alike=self._are_data_alike
-                )
-            for line in lines:
-                self._warn(line)
         metrics = restored.metrics if restored else {}
         # The marked values may stand still, as in a layer that was frozen or in a large embedding.
         recent = 0 if restored else self._num_steps - 1
@@ -390,27 +319,6 @@ class Checks:
         self._final = model
         self._stepped = None  # a closing round must not take restored weights for an overwritten average
         return metrics, others
-
-    def _unfrozen_in_vain(self) -> list[str]:
-        """Return the parameters that were frozen at the start, and now get gradients without effect."""
-        frozen = self._model.frozen
-        names = [
-            name
-            for name, one in frozen.tensors().items()
-            if one.is_leaf and one.requires_grad and one.grad is not None
-        ]
-        return sorted(set(names).difference(frozen.changed())) if names else []
-
-    @property
-    def _are_data_alike(self) -> bool:
-        """Whether an average should fit this device's data as well as its own model does."""
-        experiment = self._experiment
-        is_plain = experiment.has_plain_messages and experiment.correction in ("none", "exact_diffusion")
-        is_disturbed = (
-            experiment.attack or experiment.radio.kind == "analog" or experiment.radio.bad_packets == "accept"
-        )
-        is_iid = bool(shard_record().parts) and experiment.data.partition == "iid"
-        return is_iid and is_plain and not is_disturbed
 
     def log_after_end_(self, names: Iterable[str], scored_after: dict[str, int]) -> None:
         """Update the result of `end` for later metrics, which may be those of another model."""
@@ -430,7 +338,7 @@ class Checks:
         if self._last and self._mark is not None:
             expected[self._marked] = mark = on_host(self._mark)
             expected = expected if self._steps_in_round else self._last.average
-            unlogged = _Logged({}, drifts=False) if model in self._averaged else None
+            unlogged = _Logged({}) if model in self._averaged else None
             restored = self._logged.get(model, unlogged) if model != _fingerprint(mark) else None
         return restored, "" if restored else self._replaced(sample, expected, range(len(sample)))
 
@@ -440,7 +348,7 @@ class Checks:
     def _before_step(self, optimiser: Optimizer, *_: object) -> None:
         if optimiser is self._usual:  # most steps end here, which keeps the checks cheap for small models
             self._mark = None
-            self.learning.num_updates += 1
+            self._num_updates += 1
             return
         if torch.compiler.is_compiling():
             return
@@ -452,7 +360,7 @@ class Checks:
         elif rows:
             self._expected = self._mark = None
             self._usual = None if self._is_full else optimiser
-        self.learning.num_updates += bool(self._rows.get(optimiser))
+        self._num_updates += bool(self._rows.get(optimiser))
 
     def _inspect_optimiser(self, optimiser: Optimizer) -> None:
         # Reading values would break the capture of a CUDA graph.
@@ -515,33 +423,6 @@ class Checks:
         found |= is_mixed.any(1) & edit.any(1) & (sample == self._last.own).all(1)  # however small it is
         return name_tensors([self._probe.names[row] for row in rows if found[row]])
 
-    def _drifts(self) -> bool:
-        """Say whether the steps since the last exchange have moved the model towards the device's own data.
-
-        With non-IID data, each exchange pulls in a similar direction, and local steps go back. With IID data,
-        they are unrelated to an exchange long ago, which the optimiser's momentum has forgotten.
-        """
-        if self._last is None or self._num_counted < MOMENTUM_STEPS:
-            return False
-        probe, sample, (own, average) = self._probe, self._probe.read(), self._earlier[0]
-        with np.errstate(all="ignore"):
-            back, pull = probe.dot(sample - self._last.average, own - average), probe.distance(own, average)
-            moved, learned = probe.distance(sample, self._last.average), probe.distance(sample, self._first)
-        return back > pull * max(0.5 * moved, MAX_DRIFT * learned)
-
-    def _equals_neighbours(self, report: Report, first: torch.Tensor, own: torch.Tensor) -> bool:
-        """Say whether plain gossip has changed nothing; this shows equal steps without a coordinator."""
-        aggregation = self._experiment.aggregation
-        return (
-            (aggregation.kind, aggregation.rule) == ("gossip", "weighted_mean")
-            and self._experiment.has_plain_messages
-            and self._experiment.codec.parameters == "all"
-            and not (aggregation.staleness_rounds or self._experiment.has_decisions)
-            and any(sender != report.device for _, sender, _ in report.sources or ())
-            and any(2 * k.packets_lost < k.packets_sent and not k.missing for k in report.links.values())
-            and bool(own.dist(sketch(self._model.parameters)) < 1e-4 * aggregation.step * own.dist(first))
-        )
-
     def _check_all(self, *, has_ended: bool) -> None:
         self._check_unshared()
         if not (self._num_rounds or self._group.ranks) and is_data_parallel(self._model.module):
@@ -566,8 +447,6 @@ class Checks:
                     "averaged and can undo the averages; "
                     + (remedy if key else "use one without a copy, such as torch.optim.AdamW")
                 )
-        if line := self.learning.step_warning(has_ended=has_ended):
-            self._warn(line)
         if not self._num_rounds:
             for line in sampler_warnings(self._group.size):
                 self._warn(line)

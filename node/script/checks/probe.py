@@ -7,7 +7,6 @@ from typing import TypeAlias
 import numpy as np
 import torch
 from numpy.typing import NDArray
-from torch import nn
 
 from node.script.local_shards import is_sharded
 from node.script.model import ScriptModel
@@ -16,8 +15,6 @@ from protocol.wording import first_few
 
 Row: TypeAlias = tuple[float, ...] | Float32s | torch.Tensor
 SAMPLE_SIZE = 64
-SKETCH_SIZE = 1021
-"""A prime, since the gradients in a column of a matrix may sum to zero."""
 MAX_NAMED = 12
 _INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 _POSITIONS = np.sort(np.arange(SAMPLE_SIZE) * (5**0.5 - 1) / 2 % 1)
@@ -33,8 +30,6 @@ class Probe:
         sizes = np.array([tensor.numel() for tensor in tensors])
         self._numbers: list[int] = np.flatnonzero(sizes).tolist()
         self.names = [model.roles.parameters[number] for number in self._numbers]
-        layers = model.joined.named_modules()
-        self._embeddings = {name for name, one in layers if isinstance(one, nn.Embedding | nn.EmbeddingBag)}
         self.sizes = sizes[self._numbers]
         starts = np.cumsum(self.sizes) - self.sizes
         indices = (self.sizes[:, None] * _POSITIONS).astype(np.int64)
@@ -49,11 +44,6 @@ class Probe:
     def tensor(self, row: int) -> torch.Tensor:
         """Return the parameter of a row."""
         return self._model.shared_tensor(self._numbers[row])
-
-    def is_embedding(self, row: int) -> bool:
-        """Return whether a row is of a table in which a step changes only some entries."""
-        path = self.names[row].rpartition(".")[0]
-        return path in self._embeddings
 
     def take(self, row: int, tensor: torch.Tensor) -> torch.Tensor:
         """Return the values of a row in a tensor of its size, without waiting for the GPU."""
@@ -77,13 +67,9 @@ class Probe:
             return self._x.take(self._in_x)
         return on_host(torch.stack([self.take(*one).to(self._model.x) for one in enumerate(tensors)]))
 
-    def dot(self, first: Float32s, second: Float32s) -> float:
-        """Estimate the inner product of two parameter vectors from their samples."""
-        return float(np.einsum("ij,ij,i->", first, second, self.sizes)) / SAMPLE_SIZE
-
     def distance(self, first: Float32s, second: Float32s) -> float:
-        """Estimate their Euclidean distance."""
-        return float(self.dot(first - second, first - second) ** 0.5)
+        """Estimate the Euclidean distance of two parameter vectors from their samples."""
+        return float(np.sqrt(np.square(first - second).mean(1) @ self.sizes))
 
     def are_related(self, first: Float32s, second: Float32s, rows: Bools) -> bool:
         """Say whether some rows of two samples are correlated strongly, or by four standard errors."""
@@ -99,12 +85,6 @@ def on_host(values: Row) -> Float32s:
     return np.asarray(
         values.float().cpu().numpy() if isinstance(values, torch.Tensor) else values, np.float32
     )
-
-
-def sketch(vector: torch.Tensor) -> torch.Tensor:
-    """Return sums to which every value of a vector contributes; a sample misses sparse updates."""
-    rest = len(vector) % SKETCH_SIZE
-    return torch.cat([vector[:rest], vector[rest:].view(-1, SKETCH_SIZE).sum(0)])
 
 
 def checksum(tensor: torch.Tensor) -> int:

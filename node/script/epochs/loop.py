@@ -90,7 +90,6 @@ class EpochLoop:
 
     def begin_epoch(self) -> None:
         """Check that the script still uses the objects that are stored."""
-        self._state.objects.warn_if_replaced()
 
     def end_epoch(self) -> None:
         """End the round, wait for all devices, and store the state; raises BadInput or Leave."""

@@ -1,7 +1,6 @@
 """The objects that a script passes to `peer.epochs`, as plain values and back."""
 
 import random
-import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -11,7 +10,6 @@ import torch
 from node.host.checkpoint import State, forms_of
 from node.script.model import as_module
 from protocol.errors import BadInput, RunError
-from protocol.host.notes import warn
 
 GENERATORS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
 
@@ -37,17 +35,6 @@ class Objects:
         for number, one in enumerate(self.given):
             self._add(one, f"object {number}")
         self.all = list(self._by_path.values())
-        self._references: list[int] = []
-
-    def warn_if_replaced(self) -> None:
-        """Warn if the script has let go of a dict or list since the last call, as with `best = {...}`."""
-        before = self._references
-        self._references = [sys.getrefcount(one) for one in self.given if isinstance(one, dict | list)]
-        if any(now < earlier for now, earlier in zip(self._references, before, strict=False)):
-            warn(
-                "peer.epochs: the script has replaced a dict or list that it had passed, so a resume would "
-                "lose its values; change it in place, as with best.update(...)"
-            )
 
     def _add(self, one: object, path: str) -> None:
         can_change = isinstance(one, (dict, list, torch.Tensor, np.ndarray, *GENERATORS)) or is_stateful(one)

@@ -175,8 +175,6 @@ class RankRounds:
         """Count a local step of all ranks; return whether it has ended a round."""
         if loss is not None and self.trains:
             self._losses.append(loss.detach() if isinstance(loss, torch.Tensor) else loss)
-            if self._link.is_first:
-                self._rounds.inspect_loss(loss)
         self._steps_in_round += 1
         has_ended = self._call(
             "peer.step()",

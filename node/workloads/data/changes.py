@@ -1,12 +1,12 @@
-"""Detects whether reading changes a custom data set; only then does it matter that a worker shares it."""
+"""Detects changes in the data that a worker shares: a custom data set, and large arrays of users' files."""
 
-from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
 
 import numpy as np
 
 from node.host.turns import current_turn, once
 from node.learning.global_state.device_globals import DeviceGlobals
+from node.learning.global_state.module_variables import Variables, shared_arrays
 from node.learning.global_state.object_state import state_hash
 from node.workloads.data.datasets import DeviceData
 from node.workloads.data.items import SCAN_BATCH, ItemReader
@@ -30,33 +30,39 @@ def is_changed_by_reading(data: DeviceData) -> bool:
 
 
 def watch_of(data: DeviceData) -> AbstractContextManager[None]:
-    """Return the context for a device's rounds; in a worker, it warns if a shared data set has changed."""
-    turn = current_turn()
-    if turn is None or data.summary.is_local or not is_custom(data.experiment.data.kind):
+    """Return the context for a device's rounds; in a worker, it warns if shared data have changed."""
+    if (turn := current_turn()) is None:
         return nullcontext()
-    return once(_Watch, data.found, turn.own.variables if isinstance(turn.own, DeviceGlobals) else {})
+    is_shared = is_custom(data.experiment.data.kind) and not data.summary.is_local
+    variables = turn.own.variables if isinstance(turn.own, DeviceGlobals) else {}
+    return once(_Watch, _state(data.found) if is_shared else [], variables)
 
 
 class _Watch:
-    """Hashes a data set before the first device of a worker begins, and after the last one has ended."""
+    """Hashes shared data before the first device of a worker begins, and after the last one has ended."""
 
-    def __init__(self, found: Found, unshared: Iterable[int]) -> None:
-        """unshared: the `id()` of objects that the hash skips, since each device has its own attributes."""
-        self._found = found
-        self._unshared = list(unshared)
-        self._before = state_hash(_state(found), self._unshared)
+    def __init__(self, data_set: object, variables: Variables) -> None:
+        arrays = [(f"an array of shape {list(one.shape)}", one) for one in shared_arrays(variables)]
+        self._shared = [("the data set of data.kind", data_set), *arrays]
+        self._unshared = list(variables)
+        """The `id()` of objects that the hash skips, since each device has its own attributes."""
+        self._before: list[bytes] = []
         self._num_running = 0
 
     def __enter__(self) -> None:
+        self._before = self._before or [state_hash(one, self._unshared) for _, one in self._shared]
         self._num_running += 1
 
     def __exit__(self, *_error: object) -> None:
         self._num_running -= 1
-        if not self._num_running and state_hash(_state(self._found), self._unshared) != self._before:
-            warn(
-                "the data set of data.kind has changed while the devices of a worker shared it, so results "
-                "may depend on the number of workers; set resources.devices_per_process = 1"
-            )
+        if self._num_running:
+            return
+        for (name, one), before in zip(self._shared, self._before, strict=True):
+            if state_hash(one, self._unshared) != before:
+                warn(
+                    f"{name} has changed while the devices of a worker shared it, so results may depend on "
+                    "the number of workers; set resources.devices_per_process = 1"
+                )
 
 
 def _state(found: Found) -> list[object]:

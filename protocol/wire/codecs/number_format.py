@@ -1,6 +1,7 @@
 """Number formats of the user's own, with 8 bits per parameter and one scale per packet."""
 
 from abc import ABC, abstractmethod
+from typing import cast
 
 import numpy as np
 import numpy.typing as npt
@@ -39,11 +40,17 @@ class NumberFormat(ABC):
 
 @device_cache
 def custom_format(name: str, options: Options) -> NumberFormat:
-    """Return the format that the user's function creates, after a test with one value; raises BadInput."""
+    """Return the format that the user's function creates, after a trial; raises BadInput."""
     found = call("codec.kind", name, {}, thaw(options))
     if not isinstance(found, NumberFormat):
         raise BadInput(
             f"codec.kind = {short(name)}: returns {type(found).__name__}; return a hearsay.NumberFormat"
         )
-    found.decode(found.encode(np.zeros(1, np.float32), np.random.default_rng(0)))
-    return found
+    codes = np.asarray(found.encode(np.linspace(-1, 1, 1001, dtype=np.float32), np.random.default_rng(0)))
+    if (codes % 1).any() or int(codes.max()) - int(codes.min()) > np.iinfo(np.uint8).max:
+        raise BadInput(
+            f"codec.kind = {short(name)}: encode returns {codes.dtype} from {codes.min():g} to "
+            f"{codes.max():g}, which do not fit into a byte; return uint8"
+        )
+    found.decode(codes.astype(np.uint8))
+    return cast("NumberFormat", call("codec.kind", name, {}, thaw(options)))  # without state from the trial

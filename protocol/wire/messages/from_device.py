@@ -42,7 +42,7 @@ IDENTICAL_STEPS = (
     "the first steps were identical on several devices, which seem to have the same batches and learn only "
     "what one would; train on hearsay.shard(dataset), or seed the sampler with hearsay.device_seed()"
 )
-"""The warning for an equal `Report.steps_hash`; a device that notices it by itself uses the same words."""
+"""The warning for an equal `Report.steps_hash`."""
 Way: TypeAlias = Literal["shared_memory", "tcp_aes_gcm", "tcp_curve", "tcp_clear"]
 """How a large payload reached a neighbour: in place, in a stream, or in its frame with or without keys."""
 Warnings: TypeAlias = Annotated[

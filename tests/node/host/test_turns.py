@@ -4,6 +4,7 @@ import random
 from concurrent.futures import Future
 from contextlib import nullcontext
 from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -24,13 +25,13 @@ from node.host.turns import (
 )
 from node.learning.global_state.device_globals import (
     DeviceGlobals,
-    SharedArrays,
     require_own_tensors,
     separate_variables,
 )
 from node.learning.global_state.module_variables import MAX_COPIED_ITEMS, copy_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import flatten
+from node.workloads.data.changes import watch_of
 from protocol.components.loader import call, load
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import with_values
@@ -250,15 +251,14 @@ def test_large_array_that_is_state_gets_a_warning(tmp_path, dtype):
 
     def device():
         separate_variables("imported", experiment)
-        shared = of_worker(SharedArrays)
-        part()
-        pass_turn()
-        shared.warn_of_changes()
+        with watch_of(SimpleNamespace(experiment=experiment)):
+            part()
+            pass_turn()
         lines.extend(take_warnings())
 
     in_turns(device, device)
     [line] = lines
-    assert "changed an array of shape [100000]" in line
+    assert "an array of shape [100000] has changed" in line
     key, value = line.rpartition("set ")[2].split(" = ")
     assert with_values(experiment, {key: int(value)}).resources.devices_per_process == 1
 

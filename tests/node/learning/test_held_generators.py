@@ -5,8 +5,8 @@ import sys
 import pytest
 import torch
 
-from node.learning.global_state.held_generators import held_generator
 from node.learning.global_state.module_variables import copy_variables, find_variables, users_modules
+from node.learning.global_state.object_state import held_generator
 from protocol.components.imports import import_file
 from tests.support.runs import SMALL
 

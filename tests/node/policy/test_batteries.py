@@ -31,10 +31,6 @@ def sun(device, rng, scale=0.005):
     return rng.exponential() * scale * (1 + device)
 
 
-def unseeded():
-    return np.random.default_rng().random()
-
-
 def constant(value):
     return value
 
@@ -189,13 +185,6 @@ def test_a_bad_harvest_is_named(value):
     )
     with pytest.raises(BadInput, match="round 3: device 1: returns"):
         harvest_j(experiment, 1, 3)
-
-
-def test_a_harvest_that_does_not_repeat_is_named():
-    assert "without a seed" in warnings_of(
-        with_settings(*BATTERY, f"budget.harvest_joules={__name__}:unseeded")
-    )
-    assert "may differ" not in warnings_of(with_settings(*SUN))
 
 
 @kinds

@@ -1,9 +1,5 @@
 """The aggregation error against closed forms, and the state and logged values of transceivers."""
 
-from functools import cache
-from itertools import count
-
-import networkx as nx
 import numpy as np
 import pytest
 import torch
@@ -12,10 +8,8 @@ from coordinator.results.history import frames
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals
 from hearsay import testing
-from node.learning.global_state.object_state import state_hash
 from node.radio import analog_log
 from node.radio.analog_log import AnalogLog, Term
-from node.radio.hidden_state import _WATCHED
 from protocol.errors import BadInput
 from tests.support.builders import make_report
 from tests.support.logs import STARTED
@@ -25,7 +19,6 @@ from tests.support.server_runs import losses, quadratic
 ANALOG = {"kind": "analog", "snr": "given", "snr_db": 10.0, "fading": "none"}
 PARTS = """
 import numpy as np
-from functools import cache
 
 def counting(block, calls):
     calls.append(0)
@@ -35,10 +28,6 @@ def counting(block, calls):
     return np.ones(len(block.senders))
 
 def in_memory(block): return counting(block, block.memory.setdefault("calls", []))
-def in_module(block, calls=[]): return counting(block, calls)
-def cached(block): return counting(block, [0] * constant())
-constant = cache(lambda: 1)
-def unseeded(block): return counting(block, [np.random.default_rng().random()])
 def logs(block, name, value): block.log(**{name: value})
 """
 
@@ -147,67 +136,9 @@ def test_memory_survives_a_resume(with_part):
     testing.check_transceiver(experiment.radio.transceiver)
 
 
-def test_other_state_causes_a_warning_and_keeps_its_results(with_part):
-    reports = rehearse(with_part("in_module")).reports[0]
-    assert "keep its state in block.memory" in reports[1].warnings[0]
-    assert [report.analog_values["calls"] for report in reports] == [1, 2, 3, 4]
-
-
-@pytest.mark.parametrize(("function", "warnings"), [("cached", 0), ("unseeded", 2)])
-def test_a_fresh_seed_causes_a_warning_and_a_cache_none(with_part, function, warnings):
-    reports = rehearse(with_part(function)).reports[0]
-    found = [line for report in reports for line in report.warnings]
-    assert ["without a seed" in line for line in found] == [True] * warnings
-
-
-def test_the_check_makes_no_further_call_or_import(tmp_path):
-    """A port of a paper may keep its own log, and its state in an imported module."""
-    (tmp_path / "queues.py").write_text("import numpy as np\nlengths = np.zeros(3)\n")
-    (tmp_path / "logging_part.py").write_text(
-        f"import queues\nlog = open({str(tmp_path / 'own.log')!r}, 'w')\nlog.close()\n"
-        "def receive(block):\n"
-        "    queues.lengths[1] += 1\n"
-        "    with open(log.name, 'a') as file: print(block.round, file=file)\n"
-        "    block.add_signals(block.weights)\n"
-        "    return [1.0] * len(block.senders)\n"
-    )
-    radio = ANALOG | {"transceiver": f"{tmp_path}/logging_part.py:receive"}
-    reports = rehearse(quadratic(rounds=3, radio=radio)).reports[0]
-    assert "keeps state in `lengths`" in reports[1].warnings[0]
-    assert (tmp_path / "own.log").read_text().split() == ["0", "1", "2"]
-
-
 @pytest.mark.parametrize(
     ("name", "value", "error"), [("queue", "long", "a str as queue"), ("aggregation_mse", 1, "the name")]
 )
 def test_unusable_logged_values(with_part, name, value, error):
     with pytest.raises(BadInput, match=f"block.log got {error}"):
         rehearse(with_part("logs", name=name, value=value))
-
-
-@pytest.mark.parametrize("dtype", [torch.uint16, torch.bool, torch.bfloat16, torch.complex64])
-def test_tensors_of_any_kind_are_watched(dtype):
-    state = [torch.zeros(3, dtype=dtype), torch.zeros(2, device="meta"), torch.eye(2).to_sparse()]
-    assert not changes(state, lambda: state[0].clone())
-    assert changes(state, lambda: state[0].copy_(torch.ones(3, dtype=dtype)))
-
-
-@pytest.mark.parametrize(
-    ("held", "use", "is_state"),
-    [
-        (np.random.default_rng(1), lambda rng: rng.normal(), True),
-        (np.random.RandomState(1), lambda rng: rng.normal(), True),
-        (torch.Generator(), lambda rng: torch.rand(1, generator=rng), True),
-        (count(), next, True),
-        (cache(abs), lambda cached: cached(-1), False),
-        (nx.path_graph(3), lambda graph: graph.degree, False),
-    ],
-)
-def test_caches_of_libraries_are_no_hidden_state(held, use, is_state):
-    assert changes({"held": held}, lambda: use(held)) == is_state
-
-
-def changes(variable, action):
-    before = state_hash(variable, (), _WATCHED)
-    action()
-    return state_hash(variable, (), _WATCHED) != before

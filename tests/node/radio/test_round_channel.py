@@ -234,4 +234,3 @@ def test_the_contract_test_finds_hidden_state():
         check_channel(f"{CHANNELS}:bare")
     with pytest.raises(AssertionError, match="keep no state outside"):
         check_channel(f"{CHANNELS}:counting")
-    assert "keeps state in `calls`" in warnings_of(with_settings(channel("counting")))

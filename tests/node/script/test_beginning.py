@@ -235,20 +235,6 @@ def test_distributed_checkpoint_continues_bit_for_bit(tmp_path, method):
     np.testing.assert_equal(resumed.parameters, whole.parameters)
 
 
-@pytest.mark.parametrize("is_mixed", [False, True])
-def test_moments_of_different_devices_are_named(is_mixed):
-    def after(model, optimiser, _):
-        get_state_dict(model, optimiser)
-        for p in model.parameters():
-            gradient = torch.logspace(-6, 0, p.numel())
-            squared = (gradient.flip(0) if is_mixed else gradient).square()
-            moments = {"exp_avg": 0.1 * gradient.view_as(p), "exp_avg_sq": 0.001 * squared.view_as(p)}
-            optimiser.state[p] = {"step": torch.tensor(1.0), **moments}
-
-    lines = warnings_of(run(after=after, kind=torch.optim.AdamW))
-    assert ["moments do not belong together" in line for line in lines] == [True] * is_mixed
-
-
 def test_fingerprint_reads_no_lazy_mapping_and_no_cache(tmp_path):
     np.savez(tmp_path / "rows.npz", x=np.arange(50))
     data = Augmenting(range(50), "here")

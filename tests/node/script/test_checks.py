@@ -288,9 +288,6 @@ FAULTS = {
     Reinitialised: "the average is overwritten",
     EmaAtEnd: "overwritten after the last exchange",
     EmaWithinRound: "overwritten after the last exchange",
-    BestWithinRound: "an earlier one from within a round",
-    StepsAlone: "the last steps were not averaged",
-    SameBatches: IDENTICAL_STEPS,
 }
 
 
@@ -344,9 +341,10 @@ def test_remedies_and_other_settings_get_none(script, sections):
     assert warnings_of(script.run(**sections)) == []
 
 
-def test_hashes_show_identical_steps_whatever_the_codec():
+@pytest.mark.parametrize("sections", [{}, {"codec": {"kind": "int8"}}, {"local_steps": 1}])
+def test_hashes_show_identical_steps(sections):
     found = DeviceWarnings()
-    for device, reports in SameBatches.run(codec={"kind": "int8"}).reports.items():
+    for device, reports in SameBatches.run(**sections).reports.items():
         found.compare_steps(device, reports[0].steps_hash)
     assert found.lines() == [f"devices 0, 1: {IDENTICAL_STEPS}"]
 
@@ -426,10 +424,6 @@ def test_different_data_are_no_identical_steps(script, sections):
     reports = script.run(**sections).reports.values()
     assert not any(one.warnings for own in reports for one in own)
     assert len({own[0].steps_hash for own in reports}) == len(reports)
-
-
-def test_identical_steps_are_found_with_one_step_per_round():
-    assert warnings_of(SameBatches.run(local_steps=1)) == [IDENTICAL_STEPS]
 
 
 class DecayByHand(MoreIidSteps):

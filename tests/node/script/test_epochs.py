@@ -213,22 +213,6 @@ def test_an_added_parameter_group_is_restored(method, is_joined, tmp_path):
     torch.testing.assert_close(second.model.state_dict(), first.model.state_dict(), rtol=0, atol=0)
 
 
-@pytest.mark.parametrize("is_in_place", [True, False])
-def test_a_dict_that_the_script_replaces_is_named(is_in_place):
-    def script(_):
-        best = {}
-        with hearsay.join(nn.Linear(1, 1)) as peer:
-            for epoch in peer.epochs(3, best, {"literal": 0}):
-                peer.step()
-                if is_in_place:
-                    best.update(epoch=epoch)
-                else:
-                    best = {"epoch": epoch}
-
-    warnings = all_warnings(rehearse(scripted(devices=2), script=script))
-    assert ("has replaced a dict" in str(warnings)) != is_in_place
-
-
 def test_an_optimiser_that_is_not_stored_is_named():
     assert "would lose the state of AdamW" in str(all_warnings(loop(joins_optimiser=False)[0]))
 

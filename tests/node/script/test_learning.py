@@ -1,7 +1,6 @@
 """A script that does not train as meant gets a warning, and unusual but right ones get none."""
 
 # ruff: noqa: D101
-import copy
 from types import SimpleNamespace
 
 import pytest
@@ -19,83 +18,6 @@ class StepPerEpoch(Script):
 
     def train(self, step):
         return [Script.train(self, 10 * step + k) for k in range(10)][-1]
-
-
-class Assigned(Script):
-    num_steps = 28
-
-    def train(self, step):
-        if step == 1:
-            self.model.load_state_dict(self.build().state_dict(), assign=True)
-        return super().train(step)
-
-
-class ForgottenHead(Script):
-    def create(self):
-        return torch.optim.Adam(self.model[0].parameters(), 0.02)
-
-
-class Detached(Script):
-    def build(self):
-        model = super().build()
-        model[0].register_forward_hook(lambda *call: call[-1].detach())
-        return model
-
-
-class Guessing(Script):
-    num_steps = 100
-
-    def train(self, step):
-        self.model.zero_grad()
-        loss = nn.functional.cross_entropy(self.model(torch.randn(16, 16)), torch.randint(4, (16,)))
-        loss.backward()
-        self.optimiser.step()
-        return loss
-
-
-class NoZeroGrad(Script):
-    def train(self, step):
-        self.model(torch.randn(16, 16)).square().mean().backward()
-        self.optimiser.step()
-
-
-class Sharded(Script):
-    num_steps = 60
-    shift = 0
-    accuracy = 0.9
-
-    def train(self, step):
-        if step == 1:
-            hearsay.shard(list(range(40)))
-        labels = torch.arange(16) % 4
-        x = 8 * torch.eye(16)[labels] + torch.randn(16, 16)
-        self.model.zero_grad(set_to_none=False)
-        loss = nn.functional.cross_entropy(self.model(x), (labels + self.shift * self.device) % 4)
-        loss.backward()
-        self.optimiser.step()
-        self.peer.log(accuracy=self.accuracy)
-        return loss
-
-
-class OwnLabelOrder(Sharded):
-    shift = 1
-
-
-class StaleEvaluation(Sharded):
-    accuracy = 0.25
-
-
-class SummedAccuracy(Sharded):
-    accuracy = 1.8
-
-
-class UnfrozenInVain(Script):
-    def create(self):
-        self.model[0].requires_grad_(False)
-        return torch.optim.Adam(self.model[2].parameters(), 0.02)
-
-    def after(self, step):
-        self.model.requires_grad_(True)
 
 
 class SplitTwice(Script):
@@ -117,15 +39,6 @@ class ShardOfShard(Script):
     ("script", "words"),
     [
         (StepPerEpoch, "far more steps than peer.step() counts"),
-        (Assigned, "assign=True"),
-        (ForgottenHead, "2.weight, 2.bias: get gradients, but no optimiser"),
-        (Detached, "0.weight, 0.bias: no step has changed them"),
-        (Guessing, "1.39 of guessing among 4 classes"),
-        (NoZeroGrad, "call zero_grad()"),
-        (OwnLabelOrder, "each exchange raises the loss"),
-        (StaleEvaluation, "accuracy is near that of guessing"),
-        (SummedAccuracy, "instead of a sum"),
-        (UnfrozenInVain, "were unfrozen, but no optimiser"),
         (SplitTwice, "by a DistributedSampler, so an epoch has only 1/2"),
         (ShardOfShard, "split twice; call it once"),
     ],
@@ -168,23 +81,7 @@ class Wasserstein(Long):
         return loss
 
 
-class PolicyGradient(Long):
-    """Its loss rises, and it has a copy of the policy that never changes."""
-
-    def build(self):
-        return nn.ModuleList([policy := super().build(), copy.deepcopy(policy)])
-
-    def train(self, step):
-        self.model.zero_grad()
-        losses = nn.functional.cross_entropy(
-            self.model[0](torch.randn(16, 16)), torch.arange(16) % 4, reduction="none"
-        )
-        (loss := (losses * step).mean()).backward()
-        self.optimiser.step()
-        return loss
-
-
-@pytest.mark.parametrize("script", [Long, Sharded, WarmUp, SamplerOfTestSet, Wasserstein, PolicyGradient])
+@pytest.mark.parametrize("script", [Long, WarmUp, SamplerOfTestSet, Wasserstein])
 def test_no_false_alarm(script):
     assert warnings_of(script.run()) == []
 
