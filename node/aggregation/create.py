@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
+from pkgutil import resolve_name
 from typing import NamedTuple, TypeAlias
 
 import torch
@@ -19,12 +20,13 @@ from node.aggregation.gossip.digital import DigitalExchange
 from node.aggregation.gossip.gossip import Gossip, GossipExchange
 from node.aggregation.gossip.mixers import InPlaceMixer, Mixer, VariableMixer
 from node.aggregation.gossip.sparse import SparseCodec, SparseMixer
-from node.aggregation.methods.choice import create_method
-from node.aggregation.methods.method import Method, create_accumulator
+from node.aggregation.methods.custom import CustomMethod
+from node.aggregation.methods.method import Method, MethodInputs, create_accumulator
 from node.aggregation.methods.sparse_loco import SparseLoCo
 from node.aggregation.methods.weighted_mean import WeightedMean
 from node.aggregation.mixing import WeightedSum
 from node.aggregation.piecewise import PiecewiseSum, mixes_in_pieces
+from node.aggregation.robust.methods import Attacker, CustomAttacker
 from node.aggregation.secure.aggregator import SecureAggregator, SumTerms
 from node.aggregation.secure.ledger import SumLedger
 from node.aggregation.server.idle import SleepingClient, WakingServer, lets_clients_sleep
@@ -50,6 +52,9 @@ from node.radio.create import allreduce_codec, create_link, gossip_codec, server
 from node.radio.phy import FrameFormat
 from node.radio.radio import RadioState
 from node.transport.transport import Transport
+from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.checks.attacks import attackers
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, server_above
 from protocol.experiment.sized import has_variable_messages
 from protocol.link.buckets import gossip_buckets, needs_buckets, reduces_in_buckets
@@ -405,3 +410,19 @@ class _Builder:
             limit_wall_s=runtime.round_deadline_wall_s if keeps_deadline else inf,
         )
         return membership, loop
+
+
+def create_method(
+    experiment: Experiment, device: int, layout: Layout, x: torch.Tensor, num_statistics: int
+) -> Method:
+    """Return the method of a device; raises BadInput.
+
+    x: its parameters, followed by num_statistics running statistics, shape (num_values,).
+    """
+    if (attack := attackers(experiment).get(device)) and attack.lies:
+        return (CustomAttacker if is_custom(experiment.aggregation.method) else Attacker)(experiment, device)
+    aggregation = experiment.aggregation
+    if is_custom(aggregation.method):
+        return CustomMethod(experiment)
+    create: Callable[[MethodInputs], Method] = resolve_name(aggregation.method_spec.factory)
+    return create(MethodInputs(experiment, device, layout, x, num_statistics))

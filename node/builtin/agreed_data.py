@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from node.control.supervisor import Startup, Supervisor
 from node.learning.global_state.device_globals import separate_variables
 from node.learning.source import Share
-from node.learning.task import Task
+from node.learning.task import Task, overrides
 from node.lifecycle.connecting import Session
 from node.site.few_rows import require_enough_rows, require_known_classes
 from node.site.privacy_limits import check_epsilon
@@ -19,11 +19,11 @@ from node.site.statistics import (
     released_summary,
     sends_summary,
 )
-from node.validation.checks import check_validation
 from node.workloads.data.changes import watch_of
 from node.workloads.data.datasets import DeviceData, open_data, require_fit
 from node.workloads.data.flipped import as_attacked
 from node.workloads.data.leakage import warn_of_leakage
+from protocol.components.loader import short
 from protocol.data.private import agreed_schema
 from protocol.data.schema import DataSummary, Schema
 from protocol.data.stored import as_decoded, with_dictionary
@@ -139,3 +139,17 @@ def agree_on_data(control: Startup, welcome: Welcome, summary: DataSummary) -> S
         require_fit(summary, welcome.start_schema, experiment)
         return welcome.start_schema.model_copy(update={"num_train": summary.num_train, "class_weights": ()})
     return agreed_schema([summary], as_decoded(experiment, before))
+
+
+def check_validation(experiment: Experiment, task: Task, schema: Schema) -> None:
+    """Raise BadInput if the task or the labels rule out what `[validation]` asks for."""
+    if experiment.validation.is_on and overrides(task, "batches"):
+        raise BadInput(
+            f"validation.fraction: needs a loss of stored samples, and task.kind = "
+            f"{short(experiment.task.kind)} makes its own batches; set validation.fraction = 0"
+        )
+    if experiment.has_verdict and schema.labels.kind == "tokens":
+        raise BadInput(
+            f"validation.verdict: needs one class for each sample, and the labels are "
+            f"{schema.labels.meaning}; set validation.verdict = false"
+        )

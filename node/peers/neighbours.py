@@ -11,7 +11,6 @@ import numpy as np
 from node.control.control import SLICE_WALL_S
 from node.host.checkpoint import State
 from node.peers.bundles import BUNDLE, Bundles, unbundle
-from node.peers.correction_epoch import CorrectionEpoch
 from node.peers.frame_faults import FrameFaults
 from node.peers.frame_filter import Frame, FrameStatus, signed_frame
 from node.peers.inbox import Inbox
@@ -57,6 +56,25 @@ _WITH_SECURE_SUMS = (Kind.NOTICE, Kind.MODEL, Kind.ROUND_PASSED)
 """The only frames of a secure run. Its notices have masked shares, and its models are common ones."""
 _GENUINE = (*_ACCEPTED, FrameStatus.STALE, FrameStatus.TOO_EARLY)
 NOTHING = SendBuffer(np.empty(0, dtype=np.uint8))
+
+
+class CorrectionEpoch:
+    """Counts how often corrections have begun anew; it changes only between rounds.
+
+    Frames carry the count, so it spreads between neighbours.
+    """
+
+    def __init__(self, number: int) -> None:
+        self.number = self._newest = number
+
+    def hear(self, number: int) -> None:
+        """Note the epoch of a neighbour, or one that the coordinator has begun."""
+        self._newest = max(self._newest, number)
+
+    def advance(self) -> bool:
+        """At the start of a round, enter the newest epoch; return whether corrections begin anew."""
+        begins, self.number = self._newest > self.number, self._newest
+        return begins
 
 
 class Stamp(NamedTuple):

@@ -1,6 +1,6 @@
 """Robust rules and attackers as methods of gossip."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import nan
 from typing import Any
 
@@ -8,7 +8,8 @@ import numpy as np
 import torch
 
 from node.aggregation.heard import Heard
-from node.aggregation.methods.method import Answers, GossipStep, Method
+from node.aggregation.methods.custom import CustomMethod
+from node.aggregation.methods.method import Answers, GossipStep, Message, Method
 from node.aggregation.robust.attacks import lie
 from node.aggregation.robust.rules import RULES, median, trimmed_mean
 from node.host.processor import bring
@@ -103,3 +104,36 @@ def _stack(heard: Sequence[Heard], own: torch.Tensor) -> torch.Tensor:
         if not one.received_packets.all():
             vector.masked_fill_(~one.received, nan)
     return vectors
+
+
+class CustomAttacker(CustomMethod):
+    """Runs the method like an honest device, but replaces each of its messages by a malicious one."""
+
+    def __init__(self, experiment: Experiment, device: int) -> None:
+        super().__init__(experiment)
+        self._attacker = Attacker(experiment, device)
+        self.reads_each = self._attacker.reads_each
+        self._honest: Message = None
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the states of method and attack."""
+        return {"own": super().state_dict(), **self._attacker.state_dict()}
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Continue from a checkpoint."""
+        super().load_state_dict(state["own"])
+        self._attacker.load_state_dict(state)
+
+    def message(self, x: torch.Tensor, step: GossipStep) -> Message:
+        """Return malicious messages for the receivers that the method has chosen."""
+        honest = self._honest = super().message(x, step)
+        if isinstance(honest, Mapping):
+            return {device: self._attacker.message(one, step) for device, one in honest.items()}
+        return None if honest is None else self._attacker.message(honest, step)
+
+    def update_(self, x: torch.Tensor, answers: Answers, step: GossipStep) -> None:
+        """Prepare the next attack, and update x as if the honest message had been sent."""
+        if isinstance(self._honest, torch.Tensor):
+            answers.own = self._honest
+        self._attacker.listen(answers)
+        super().update_(x, answers, step)

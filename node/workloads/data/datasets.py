@@ -18,7 +18,6 @@ from node.host.turns import current_turn, once
 from node.learning.inputs import Inputs
 from node.learning.source import ClientSamples, InMemory, OnDemand, Owners, SampleSource, Share
 from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
-from node.workloads.data.held_out_groups import held_out_groups
 from node.workloads.data.image_reader import ImageUse, decoded, with_pixel_encoding
 from node.workloads.data.integers import for_model, inspect_integers
 from node.workloads.data.kept_batches import KeptBatches
@@ -599,3 +598,23 @@ def _find(request: _Request) -> Found:
             return find_leaf(mine, takes_floats=takes_floats)
         case _:
             return find_built_in(mine, seed)
+
+
+def held_out_groups(
+    found: Found, own: Indices, validation: Indices, test: Indices
+) -> tuple[Indices | None, Indices | None]:
+    """Return the numbered groups of the validation rows and of the test rows.
+
+    A paired test must not treat the rows of a group as independent.
+    Both are None unless a device's own rows have several groups: a single person's device predicts for
+    that person, so its rows are what varies.
+    """
+    groups = found.groups
+    if groups is None or (groups[own] == groups[own[:1]]).all():
+        return None, None
+    of_test = groups if found.test is None else found.test_groups
+    return _numbered(groups[validation]), None if of_test is None else _numbered(of_test[test])
+
+
+def _numbered(groups: Array) -> Indices:
+    return np.unique(groups, return_inverse=True)[1].astype(np.int64)
