@@ -75,11 +75,8 @@ def data(case):
     return {
         "whole": hearsay.Dataset(x, y, x, y),
         "labels": hearsay.Dataset(x, y, test_y=y),
-        "groups": hearsay.Dataset(x, y, x, y, groups=y),
         "test_groups": hearsay.Dataset(x, y, x, y, test_groups=y),
         "mask": hearsay.Dataset(np.ma.masked_equal(x, 1), y),
-        "dicts": hearsay.Dataset([{"x": x[0], "label": k} for k in y]),
-        "text": hearsay.Dataset([{"x": x[0], "site": "north", "label": k} for k in y]),
     }[case]
 """
 SMALL = 'devices = 2\nrounds = 1\n[model]\nkind = "mlp"\n[data]\nkind = "synthetic"\nnum_samples = 100'
@@ -90,11 +87,8 @@ SMALL = 'devices = 2\nrounds = 1\n[model]\nkind = "mlp"\n[data]\nkind = "synthet
     [
         ("data.kind=parts:data data.case=whole", ""),
         ("data.kind=parts:data data.case=labels", "test_y is not used without test_x"),
-        ("data.kind=parts:data data.case=groups", "groups are not used with data.partition = iid"),
         ("data.kind=parts:data data.case=test_groups", "test_groups is not used without groups"),
         ("data.kind=parts:data data.case=mask", "the mask of x is not used"),
-        ("data.kind=parts:data data.case=dicts", ""),
-        ("data.kind=parts:data data.case=text", "text in samples that also have numbers is not used: site;"),
     ],
 )
 def test_data_sets(write, tmp_path, settings, wanted):

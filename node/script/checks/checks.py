@@ -151,7 +151,7 @@ class Checks:
 
     def load_state_dict(self, state: State) -> None:
         """Continue from such a state, once the model has its values."""
-        vars(self).update({name: state["plain"][name] for name in _PLAIN_STATE})
+        vars(self).update(state["plain"])
         self._num_updates = state["learning"]["num_updates"]
         # Epochs of release 0.10 also have earlier exchanges, and a flag between metrics and step.
         self._last = _Exchange(*state["exchanges"][-1]) if state["exchanges"] else None

@@ -13,7 +13,7 @@ import torch
 
 from node.learning.global_state.seeded import import_seeded, seeded
 from node.workloads.data.arrays import ArrayReader
-from node.workloads.data.collate import Collate, Item, label_key, without_label
+from node.workloads.data.collate import Collate, Item
 from node.workloads.data.image_reader import GREY_MODES, ImageReader, ImageUse, image_modes, is_passed_on
 from node.workloads.data.items import ItemReader, class_names
 from node.workloads.data.kinds.problems import is_text, read_problems
@@ -131,10 +131,6 @@ def find_custom(
         input_names=column_names(dataset.x),
         output_names=class_names(dataset.x) if dataset.y is None else (),
         warnings=(*[common] * may_mean_number, *_other_numbering(dataset, where), *_unused(dataset, where)),
-        notes=(
-            *_unused_groups(dataset, data),
-            *(() if of_texts or has_problems else _unused_text(dataset, where)),
-        ),
     )
 
 
@@ -148,36 +144,6 @@ def _unused(dataset: Dataset, where: str) -> Iterator[str]:
     for field in ("x", "y", "test_x", "test_y"):
         if isinstance(values := getattr(dataset, field), np.ma.MaskedArray) and values.mask.any():
             yield f"{where}: the mask of {field} is not used, so masked values count; fill or remove them"
-
-
-def _unused_groups(dataset: Dataset, data: Data) -> Iterator[str]:
-    """Yield a note if groups neither decide a split nor can be compared with those of the test set."""
-    splits = data.partition == "groups" or is_custom(data.partition)
-    if (
-        dataset.groups is not None
-        and dataset.test_x is not None
-        and dataset.test_groups is None
-        and not splits
-    ):
-        yield f'groups are not used with data.partition = {data.partition}; "groups" splits by them'
-
-
-def _unused_text(dataset: Dataset, where: str) -> Iterator[str]:
-    """Yield a note if items have text beside numbers, which collation leaves out."""
-    if dataset.collate is not None or dataset.y is not None:
-        return
-    item = None
-    with seeded(0), suppress(Exception):  # the reader explains an item that cannot be read
-        item = as_items(dataset.x, where)[0]
-    if not isinstance(item, Mapping) or len(item) < 2:
-        return
-    inputs = without_label(item, label := label_key(item))
-    used = inputs if isinstance(inputs, Mapping) else [name for name in item if item[name] is inputs]
-    if names := [str(name) for name in item if name != label and name not in used]:
-        yield (
-            f"text in samples that also have numbers is not used: {', '.join(names)}; a `collate` function "
-            "can encode it"
-        )
 
 
 def _image_readers(dataset: Dataset, where: str, use: ImageUse) -> tuple[list[ImageReader], bool]:
