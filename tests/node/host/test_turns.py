@@ -265,7 +265,7 @@ def test_large_array_that_is_state_gets_a_warning(tmp_path, dtype):
 
 def test_each_device_has_its_own_number_format(tmp_path):
     (file := tmp_path / "mine.py").write_text(
-        "import hearsay\nclass Format(hearsay.NumberFormat):\n encode = decode = lambda *_: None"
+        "import hearsay\nclass Format(hearsay.NumberFormat):\n encode = decode = lambda *_: 0"
     )
     formats = []
 

@@ -40,7 +40,7 @@ def compare(*modules, processors=(None, None)):
 
 def labelled(device):
     model = nn.Linear(4, 3)
-    model.config = SimpleNamespace(id2label={device % 2: "ill", 1 - device % 2: "well"})
+    model.config = SimpleNamespace(id2label={device % 3: "ill", (device + 1) % 3: "well"})
     return model
 
 
