@@ -17,6 +17,7 @@ from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import training_s
 from protocol.link.access.round_slots import Decided
 from protocol.link.access.server_turns import uplink_layout
+from protocol.link.budgets.step_rule import round_costs
 from protocol.policy.channels import Channels
 from protocol.policy.decider import Decider
 from protocol.policy.decision import TOLERANCE, Decision, Decisions, complete
@@ -26,6 +27,7 @@ from protocol.policy.reserves import ReserveWatch, worst_cases
 from protocol.policy.round_energy import RoundEnergy
 from protocol.policy.state import Private, RoundState
 from protocol.radio.hardware import fleet
+from protocol.theory.caps import cap
 from protocol.topology.links import Links
 from protocol.topology.places import Places
 from protocol.topology.topology import Topology
@@ -151,9 +153,11 @@ class DevicePolicy:
 
         No frame has announced them, but all devices know each other's budgets.
         """
-        unspent = [Private(own.budget_j, energy_spent_j=0.0) for own in fleet(self._experiment)]
+        devices = fleet(self._experiment)
+        unspent = [Private(own.budget_j, energy_spent_j=0.0) for own in devices]
         state = self.state(0, dict(enumerate(unspent)))
-        steps = Decider(self._experiment, self.limits).decide(state).local_steps
+        most = [cap(own.budget, round_costs(own, 0.0, 0.0), num_rounds=1).num_local_steps for own in devices]
+        steps = np.minimum(Decider(self._experiment, self.limits).decide(state).local_steps, most)
         busy_s = steps * state.local_step_s
         return harmonic_mean(steps[steps > 0].tolist() or [0]), float(busy_s.max() - busy_s[self._device])
 

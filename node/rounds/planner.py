@@ -54,13 +54,16 @@ class Planner:
             cost_estimate.exchange_air_s + cost_estimate.waiting_air_s - waiting_air_s
         )
         self._wanted = cost_estimate.local_steps
-        self._rule = StepRule(experiment, radio.hardware, *self._means)
+        ends_last = bool(self._policy or experiment.training.is_fitted) and all(
+            other.budget_air_s <= radio.hardware.budget_air_s for other in fleet(experiment)
+        )
+        self._rule = StepRule(
+            experiment, radio.hardware, *self._means, shares_deadline=bool(self._policy) and ends_last
+        )
         self._fit = None
         if experiment.training.is_fitted:
             self._fit = RoundFit(cost_estimate.step_table, experiment.rounds)
-        self._others_fit_in = bool(self._fit) and all(
-            other.budget_air_s <= radio.hardware.budget_air_s for other in fleet(experiment)
-        )
+        self._others_fit_in = bool(self._fit) and ends_last
         """Whether stragglers shorten their steps to this device's deadline, so that it need not leave."""
         self._slowdown: float | None = None
         self._mean_before = 0.0
@@ -212,7 +215,8 @@ class Planner:
             self.leave_reason = f"its budget is spent after the {round_ + 1} rounds that the devices chose"
         elif self._has_budget and round_ + 1 < self._experiment.rounds:
             number = self._rule.num_exchanges_to_enter(round_ + 1)
-            self.leave_reason = self._why_short(number, exchange_max_energy_j)
+            short = self._why_short(number, exchange_max_energy_j)
+            self.leave_reason = short and f"before its last exchange, {short}"
             if self._has_server and self.relays:  # a star has nothing to relay
                 self.leave_reason = self.leave_reason or "its budget does not cover its local steps"
         return not self.leave_reason
@@ -244,9 +248,11 @@ class Planner:
         budgets, unit = (left, self._radio.hardware.budget, needed), "J" if limit == "joules" else "s"
         rest, total, cost = (one.energy_j if limit == "joules" else one.air_s for one in budgets)
         exchanges = "an exchange" if number == 1 else f"{number} exchanges"
+        waits = limit == "seconds" and not (self._others_fit_in or self._rule.shares_deadline)
         return (
             f"{rest:.3g} {unit} of its {total:g} {unit} are left, and {exchanges} may take {cost:.3g} {unit}"
             + reserve_note(self._experiment)
+            + ", including any wait for slower devices" * waits
         )
 
     def _why_cut(self) -> str:
@@ -267,7 +273,11 @@ class Planner:
         if self._policy:
             spent_j = self._radio.spent_j + self._exchange_j.reserve(rounds_left)
             own = self._radio.private._replace(energy_left_j=left.energy_j, energy_spent_j=spent_j)
-            return self._policy.choose_work(round_, own).local_steps
+            wanted = self._policy.choose_work(round_, own).local_steps
+            if not self._has_budget:
+                return wanted
+            # A mean of steps that the budgets will cut would scale all updates up.
+            return self._rule.covered_steps(round_, left, exchange_max_energy_j, wanted)
         return self._rule.wanted_steps(round_, left, exchange_max_energy_j, self._loss)
 
     def _inverted(self, number: float) -> float:

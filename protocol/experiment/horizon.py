@@ -68,7 +68,7 @@ def _dependent_settings(experiment: Experiment) -> list[str]:
         f"training.schedule = {short(training.schedule)}": _schedule_has_end(experiment),
         f"validation.fraction = {experiment.validation.fraction:g}": experiment.validation.is_on,
         "training.local_steps = adaptive": training.is_adaptive,
-        "training.averaging = normalised": experiment.announces_steps and experiment.has_step_policy,
+        "training.averaging = normalised": training.averaging == "normalised" and experiment.has_step_policy,
         # The noise spreads the whole budget over the planned rounds.
         f"privacy.epsilon = {experiment.privacy.epsilon:g}": experiment.privacy.epsilon > 0,
         **{f"budget.{limit}": True for limit in experiment.budget.limited},

@@ -269,7 +269,11 @@ class UncheckedExperiment(Section):
     @property
     def announces_steps(self) -> bool:
         """Whether local steps are chosen one round ahead, and frames carry `DeviceStats` with their mean."""
-        return self.training.is_adaptive or (self.has_step_policy and self.training.averaging == "normalised")
+        if not self.has_step_policy:
+            return self.training.is_adaptive
+        # Under a time budget, devices must tell an exchange from the wait before it, which the policy varies.
+        has_deadline = not {"seconds", "run_seconds"}.isdisjoint(self.budget.limited)
+        return self.training.is_adaptive or self.training.averaging == "normalised" or has_deadline
 
     @property
     def may_decide_privately(self) -> bool:

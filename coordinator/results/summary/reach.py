@@ -22,8 +22,8 @@ _CAUSES: dict[Cause, str] = {
     "wall_deadline": "all frames were late on {links}; raise runtime.round_deadline_wall_s",
     "outage": "mixing has not resumed on {links} after an outage or a restart; raise rounds",
     "fault": "a planned fault cut {links}",
-    "lost": "lost or absent devices cut {links}; restart them, or use a graph with more links",
-    "budget": "devices with spent budgets cut {links}; raise their budgets, or use a graph with more links",
+    "lost": "lost or absent devices cut {links}; restart them{denser}",
+    "budget": "devices with spent budgets cut {links}; raise their budgets{denser}",
     "ended": "scripts that ended early cut {links}; give all loops the same length",
     "radio": "the radio lost every packet on {links}; {stronger}",
     "not_finite": 'no finite values arrived on {links}; use codec.kind = "float32"',
@@ -211,7 +211,9 @@ def _explain(run: History, experiment: Experiment, separation: Separation, cuts:
     ]
     named = name_devices(names, "link")
     stronger = explain_losses(run, experiment, links) if cause == "radio" else ""
-    return _CAUSES[cause].format(links=named, stronger=stronger, remedy=_remedy_for_unused(experiment))
+    denser = ", or use a graph with more links" * (experiment.graph.kind != "complete")
+    remedy = _remedy_for_unused(experiment)
+    return _CAUSES[cause].format(links=named, stronger=stronger, remedy=remedy, denser=denser)
 
 
 def _memories_differ(experiment: Experiment) -> bool:

@@ -58,6 +58,8 @@ class StepRule:
     """Duration of an exchange once all devices are ready."""
     chosen_rounds: int = field(default=0, kw_only=True)
     """Rounds that the devices have chosen; 0: those of the experiment."""
+    shares_deadline: bool = field(default=False, kw_only=True)
+    """Whether slower devices cut their steps to fit this device's time budget, so waiting needs no reserve."""
 
     @property
     def num_rounds(self) -> int:
@@ -71,9 +73,10 @@ class StepRule:
         that a device need not leave before either of them, and later ones with their expected energy.
         """
         worst_case = min(number, 2)
+        air_s = self.exchange_air_s.reserve(number) if self.shares_deadline else self._reserved_air_s(number)
         return Budget(
             energy_j=worst_case * self._worst_j(max_energy_j) + (number - worst_case) * self.exchange_j.mean,
-            air_s=number * self._reserved_air_s(number),
+            air_s=number * air_s,
         )
 
     def margin_j(self, max_energy_j: float) -> float:
@@ -123,7 +126,7 @@ class StepRule:
             left,
             self.reserve(self.num_committed_exchanges(round_), max_energy_j),
             self._round_costs(1),
-            waiting_air_s=self.waiting_air_s.mean,
+            waiting_air_s=0.0 if self.shares_deadline else self.waiting_air_s.mean,
             is_uneven=experiment.training.local_epochs > 0,
         )
         return 0 if covered < wanted and experiment.correction == "scaffold" else covered

@@ -97,6 +97,16 @@ def test_budgets_hold_against_a_greedy_policy(kind, averaging):
 
 
 @AVERAGINGS
+def test_steps_beyond_a_time_budget_are_cut_and_no_device_leaves_untrained(averaging):
+    settings = ["data.max_samples=500", "transport.kind=zmq", "budget.seconds=15", "training.local_steps=100"]
+    run = rehearse(load(P1, [*settings, f"policy.kind={__file__}:given", f"training.averaging={averaging}"]))
+    assert sorted(run.reports) == list(range(10))
+    for device, reports in run.reports.items():
+        assert reports[0].local_steps > 0
+        assert run.air_s(device) <= 15
+
+
+@AVERAGINGS
 def test_a_high_limit_of_steps_costs_no_budget(averaging):
     settings = {"max_steps": 10_000, "device": {"cpu_hz": [1e8, 1e9, 1e9, 1e9]}}
     free = rehearse(with_policy("given", {"local_steps": 3}, "tree", averaging, **settings))
