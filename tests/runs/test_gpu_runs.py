@@ -72,6 +72,7 @@ LEFT_OUT = {
     "codec.bits": {1, 4},  # compressed on the host, as 2
     "model.size": {"small", "50m"},
     "training.allow_divergence": {True},  # for the coordinator
+    "training.channels_last": {False},  # only for the CPU
     "training.precision": {"tf32", "bfloat16"},  # in tests/node/learning/test_precision.py
     "training.loop": {"script"},  # on the stand-in in tests/node/script/test_rounds.py
 }

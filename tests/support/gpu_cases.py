@@ -97,7 +97,8 @@ CASES = {
     "rounds=4 budget.joules=0.04",
     "analog": "data.kind=quadratic data.num_samples=16 data.num_features=8 model.kind=vector "
     "task.kind=quadratic radio.kind=analog radio.analog.payload=differences radio.analog.refresh_rounds=2",
-    "cnn": f"{FEW} data.kind=digits model.kind=cnn model.channels=[4] transport.kind=nccl",
+    "cnn": f"{FEW} data.kind=digits model.kind=cnn model.channels=[4] transport.kind=nccl "
+    "training.evaluate=all",
     "resnet": "data.kind=image_folder data.file=images data.image_size=8 model.kind=resnet20 "
     "aggregation.kind=none training.local_steps=1",
     "vit": "data.kind=image_folder data.file=images data.image_size=8 model.kind=vit model.width=8 "

@@ -288,7 +288,7 @@ def _rounds(summary: SummaryFields) -> str:
 
 def _task_rows(summary: SummaryFields) -> Rows:
     tenth = f"test {summary.score.name}, {10 if summary.score.higher_is_better else 90}th percentile"
-    holder = "client" if summary.clients and summary.has_local_tests else "device"
+    holder = "client" if summary.has_local_tests else "device"
     return {
         f"test {summary.score.name}, mean": lambda s: or_dash(s.score_mean, ".4f"),
         **({tenth: lambda s: or_dash(s.score_p10, ".4f")} if summary.has_local_tests else {}),
