@@ -95,7 +95,6 @@ def enter_an_empty_folder(reader, line):
     os.chdir(mkdtemp(dir=".."))
 
 
-@before("README.md", "# now waits")
 @before("docs/consortium.md", "hearsay run")
 @before("docs/fleet.md", "--out runs/first", "device-0.invitation --folder site-0\n", "site-1\n", "site-2\n")
 @before("docs/slow-links.md", "hearsay run")
@@ -108,15 +107,6 @@ def open_another_terminal(reader, line):
 @before("docs/troubleshooting.md", "hearsay doctor")
 def have_an_experiment(reader, line):
     reader.run("hearsay init")
-
-
-# README.md
-
-
-@before("README.md", "hearsay join")
-def join_beside_the_other_sites(reader, line):
-    start_sites(reader, "runs/sites/experiment.invitations", (1, 2), "runs/sites/site-{}.csv")
-    go_to_site("runs/sites/experiment.invitations/device-0.invitation", "runs/sites/site-0.csv")
 
 
 # docs/bench.md

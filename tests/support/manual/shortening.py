@@ -27,6 +27,7 @@ ONLY_RELEASE = {
 """`make test-release` follows these pages again, with these commands."""
 
 REPLACED = {
+    "README.md": {"4:16:3": "10,16", "seed=1:5": "seed=1"},
     "docs/bench.md": {"100k,25M": "10k,100k"},
     "docs/budgets.md": {"seed=1:3": "seed=1"},
     "docs/radio.md": {"seed=1:3": "seed=1:2"},
