@@ -10,10 +10,10 @@ import os
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass
+from math import sqrt
 
 import numpy as np
 import numpy.typing as npt
-import scipy
 import torch
 from torch import nn
 
@@ -103,9 +103,10 @@ class PrivateSteps:
             loss += mean * (len(part.y) / num_samples)
             sums = list(map(torch.Tensor.add_, sums, clipped_sums)) if sums else clipped_sums
         std, sizes = self.privacy.noise_multiplier * self.privacy.clip_norm, [p.numel() for p in parameters]
-        noise = torch.from_numpy(scipy.special.ndtri(self._uniform(sum(sizes))))
+        # The normal quantile of u is sqrt(2) erfinv(2 u - 1), which takes half the time of SciPy's ndtri.
+        noise = torch.erfinv(torch.from_numpy(2 * self._uniform(sum(sizes)) - 1))
         # Added in float64 and then rounded, so that the last bits do not show what was added.
-        noisy = send(noise, loss.device).mul_(std)
+        noisy = send(noise, loss.device).mul_(sqrt(2) * std)
         if sums:
             noisy += torch.cat([one.flatten() for one in sums])
         gradients = torch.split(noisy.div_(self.batch_size).float(), sizes)

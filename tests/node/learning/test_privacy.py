@@ -123,7 +123,7 @@ def test_plain_loop_of_opacus(monkeypatch):
     steps = steps_of(module, 0.05, noise_multiplier=0.5, clip_norm=2.0)
     draw = steps.draw
     monkeypatch.setattr(steps, "draw", lambda *args: batches.append(draw(*args)) or batches[-1])
-    monkeypatch.setattr("scipy.special.ndtri", lambda u: noises.append(ndtri(u)) or noises[-1].copy())
+    monkeypatch.setattr("torch.erfinv", lambda x: noises.append(ndtri((x.numpy() + 1) / 2)) or x.erfinv())
     training = Training(batch_size=2, learning_rate=0.05, momentum=0.5)
     trained = Trainer(model, share_of(X, Y, X, Y), training, seed=1, device=0, private=steps).local_sgd(20)
     assert PrivateBatch([]) in batches
