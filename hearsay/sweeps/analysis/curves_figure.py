@@ -199,6 +199,9 @@ def _scale(axes: Axes, found: Curves) -> None:
     elif means.min() >= 0 and means.max() <= 1:
         low, high = axes.get_ylim()
         axes.set_ylim(max(low, 0), min(high, 1.02))
+    if axes.get_yscale() == "linear":
+        # Ticks that depend on the height can get longer labels after the layout, and so cut off the axis's.
+        axes.locator_params(axis="y", nbins=6)
 
 
 def _add_legend(figure: Figure, axes: Axes, found: Curves) -> None:

@@ -55,5 +55,7 @@ def column_heading(column: str, *, is_metric: bool = True) -> str:
 
 def heading(title: str) -> str:
     """Return the title of a setting as a legend, an axis or a table shows it."""
-    words = " ".join(word.upper() if word in ("snr", "ber", "cpu") else word for word in title.split(" "))
+    words = " ".join(
+        word.upper() if word in ("snr", "ber", "cpu", "arq") else word for word in title.split(" ")
+    )
     return words[:1].upper() + words[1:]

@@ -89,6 +89,19 @@ def seeds_by_curve(*folders):
     return {name: sum(seed.trace is not None for seed in seeds) for name, seeds in found.rows}
 
 
+def test_ticks_do_not_depend_on_the_layout(sweep):
+    """Otherwise they can get longer labels than it has made room for, and cut off the label of the axis."""
+    axes = hearsay.plot(sweep, x=X)
+    axes.set_ylim(0.619, 0.956)
+    ticks = set()
+    for height_in in (2, 6):
+        axes.figure.set_figheight(height_in)
+        axes.figure.draw_without_rendering()
+        ticks.add(tuple(axes.get_yticks()))
+    assert len(ticks) == 1
+    pyplot.close(axes.figure)
+
+
 def test_table_equals_a_calculation_from_the_export(sweep):
     assert invoke("export", sweep).exit_code == 0
     rounds = pd.read_csv(sweep / "rounds.csv")
