@@ -59,7 +59,7 @@ class StepRule:
     chosen_rounds: int = field(default=0, kw_only=True)
     """Rounds that the devices have chosen; 0: those of the experiment."""
     shares_deadline: bool = field(default=False, kw_only=True)
-    """Whether slower devices cut their steps to fit this device's time budget, so waiting needs no reserve."""
+    """Whether slower devices cut their steps to fit this device's time budget, so waits need no reserve."""
 
     @property
     def num_rounds(self) -> int:
