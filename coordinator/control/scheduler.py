@@ -7,14 +7,11 @@ from dataclasses import dataclass, field
 from coordinator.control.member import Member, OutgoingMessage
 from coordinator.network.network import Network
 from coordinator.results.log.events import Scheduled
-from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.cost_estimate import estimate_costs, estimate_server_costs, fitted_step_table
 from coordinator.schedule.epochs import Epochs, Reports, SchedulePosition, plan_gossip
-from coordinator.schedule.hearing import hearing_warnings
-from coordinator.schedule.overhead import overhead_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import price_server
-from coordinator.schedule.staleness import staleness_warnings
+from coordinator.schedule.radio_warnings import collision_warnings, radio_warnings
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import with_method
 from protocol.link.channel import frame_layout
@@ -50,11 +47,7 @@ class AllReduceScheduler:
         self.experiment = with_method(self.experiment, ready.method)
         layout = frame_layout(self.experiment, ready.num_exchanged, ready.num_statistics)
         inputs = CostInputs(self.experiment, layout, self.network, self.packet_errors)
-        self.warnings = (
-            *hearing_warnings(inputs.whole.grid),
-            *overhead_warnings(inputs.whole.grid),
-            *staleness_warnings(self.experiment),
-        )
+        self.warnings = tuple(radio_warnings(inputs.whole.grid))
         if self.experiment.aggregation.kind == "server":
             self.cost_estimates.update(estimate_server_costs(inputs))
             if self.experiment.radio.contends:

@@ -12,8 +12,8 @@ from coordinator.network.network import lay_out
 from coordinator.network.traces.measured import measured_of
 from coordinator.network.traces.text.names import numbering
 from coordinator.results.folder.trace_record import keep_trace_record
-from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from coordinator.schedule.radio_warnings import radio_warnings
 from hearsay.planning.plan import make_plan
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
@@ -112,7 +112,7 @@ def test_a_run_warns_of_contacts_that_are_shorter_than_their_frames(tmp_path, ro
     radio = {"bandwidth_hz": bandwidth_hz}
     experiment = traced(tmp_path, "contacts", "start,end,i,j\n" + rows, rounds=2, radio=radio)
     inputs = CostInputs(experiment, frame_layout(experiment, 59), lay_out(experiment))
-    found = [one.split(" % of the contacts are shorter")[0] for one in hearing_warnings(inputs.whole.grid)]
+    found = [one.split(" % of the contacts are shorter")[0] for one in radio_warnings(inputs.whole.grid)]
     assert found == ([f"trace.contacts: {share}"] if share else [])
 
 

@@ -1,15 +1,10 @@
-"""Warnings about an analog radio: its aggregation error, and the energy and power of its senders."""
+"""Warnings about an analog radio: its aggregation error, and the power of its senders."""
 
 from collections.abc import Iterator
-from math import fsum
 
-from coordinator.results.history.energy_totals import by_device
 from coordinator.results.history.history import History
-from protocol.experiment.experiment import Experiment
 from protocol.radio.analog_values import ACTIVE_NMSE, NMSE, POWER_SHARE
 
-MAX_SIDE_SHARE = 0.5
-"""Side information beyond this share of the energy of a run causes a warning."""
 MAX_POWER_SHARE = 1.01
 MIN_ROUNDS = 5
 NUM_STANDARD_ERRORS = 4
@@ -32,17 +27,8 @@ def noise_warnings(run: History) -> Iterator[str]:
         yield f"{NOISY} exceeds the signal (NMSE {nmse:.3g}); {LESS_NOISE}"
 
 
-def analog_cost_warnings(run: History, experiment: Experiment) -> Iterator[str]:
-    """Warn if side information has used most of the energy, or a sender more than its mean power."""
-    if experiment.radio.kind != "analog":
-        return
-    side_j = fsum(device.side_information_j for device in run.devices)
-    total_j = fsum(joules.total for joules in by_device(run.devices))
-    if experiment.runtime.clock != "wall" and side_j > MAX_SIDE_SHARE * total_j:
-        yield (
-            f"side information (the senders' norms, sent at full power) takes {side_j / total_j:.0%} of the "
-            'energy; radio.side_information = "free" leaves it out, as most papers do'
-        )
+def power_warnings(run: History) -> Iterator[str]:
+    """Warn if a custom transceiver has sent with more than its mean power."""
     excess = {}
     for device, totals in enumerate(run.devices):
         shares = totals.analog.get(POWER_SHARE)

@@ -5,37 +5,25 @@ from collections.abc import Iterator
 from coordinator.results.history.history import History
 from protocol.components.loader import short
 from protocol.experiment.experiment import Experiment
-from protocol.link.access.unused_slots import MIN_SHARE_OF_ROUND, has_fixed_slots, unused_slots_warning
 from protocol.wire.codecs.rotated import BLOCK_VALUES
 from protocol.wire.sent_sizes import SentSizes
 
 MAX_OVERHEAD = 0.05
 """Bits beyond this share of those that a paper would count cause a warning."""
-MAX_UNFILLED_SHARE = 0.4
-"""The same for the room in slots that short messages leave. One number beside each model leaves half."""
 
 
 def frame_size_warnings(run: History, experiment: Experiment) -> Iterator[str]:
-    """Warn if frames cost more than a paper would count, or if short messages leave their slots unused."""
-    if experiment.runtime.clock == "wall":
+    """Warn if frames cost more than a paper would count, although side information is free."""
+    if experiment.runtime.clock == "wall" or not experiment.radio.has_free_side_information:
         return
     sizes = [device.sent_sizes for device in run.devices]
-    total = SentSizes.sum(sizes)
-    if not total.frames:
-        return
-    if experiment.radio.has_free_side_information:
-        # Papers often count only uplinks, whose overhead a large downlink would hide.
-        uplinks = SentSizes.sum(sizes[experiment.aggregation.num_servers :])
-        yield from _overhead(experiment, uplinks if uplinks.frames else total)
+    # Papers often count only uplinks, whose overhead a large downlink would hide.
+    sent = SentSizes.sum(sizes[experiment.aggregation.num_servers :])
+    if not sent.frames:
+        sent = SentSizes.sum(sizes)
+    if sent.frames:
+        yield from _overhead(experiment, sent)
         yield from _coding_cost(run, experiment)
-    unfilled = 1 - total.values / total.max_values
-    air_s = max(device.air_s for device in run.devices)
-    exchanges_s = air_s - max(device.compute_air_s + device.extra_air_s for device in run.devices)
-    matters = unfilled > MAX_UNFILLED_SHARE and unfilled * exchanges_s > MIN_SHARE_OF_ROUND * air_s
-    if matters and has_fixed_slots(experiment, is_irregular=True):
-        cause = f"fit the longest message that {short(experiment.aggregation.method)} declares"
-        remedy = "declare a smaller shape" + ', or use radio.profile = "paper"' * experiment.links_change
-        yield unused_slots_warning(experiment, {cause: remedy}, unfilled)
 
 
 def _overhead(experiment: Experiment, sent: SentSizes) -> Iterator[str]:

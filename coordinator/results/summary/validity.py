@@ -11,7 +11,7 @@ from pathlib import Path
 
 from coordinator.results.history.energy_totals import by_device
 from coordinator.results.history.history import History
-from coordinator.results.summary.analog_costs import analog_cost_warnings, noise_warnings
+from coordinator.results.summary.analog_costs import noise_warnings, power_warnings
 from coordinator.results.summary.evaluation_cost import slow_evaluation_warnings
 from coordinator.results.summary.frame_sizes import frame_size_warnings
 from coordinator.results.summary.loop_lengths import loop_warnings
@@ -70,7 +70,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_reserved_lowest_rate(run, experiment),
         *unspent_budgets_of_run(run, experiment),
         *(noise_warnings(run) if of_scores else ()),
-        *analog_cost_warnings(run, experiment),
+        *power_warnings(run),
         *frame_size_warnings(run, experiment),
         *loop_warnings(run, experiment),
         *slow_evaluation_warnings(run, experiment),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordinator.schedule.staleness import staleness_warnings
+from coordinator.schedule.radio_warnings import staleness_warnings
 from tests.support.rehearsal import experiment_of, rehearse
 from tests.support.rosters import started
 
@@ -22,7 +22,7 @@ def test_the_warning_tells_whether_old_frames_are_mixed(changes, is_warned):
     experiment = experiment_of(**STALE | changes)
     reports = [report for some in rehearse(experiment).reports.values() for report in some]
     mixes_old_frames = any(link.stale_rounds for report in reports for link in report.links.values())
-    assert (bool(staleness_warnings(experiment)), mixes_old_frames) == (is_warned, not is_warned)
+    assert (any(staleness_warnings(experiment)), mixes_old_frames) == (is_warned, not is_warned)
 
 
 @pytest.mark.parametrize(
@@ -35,7 +35,7 @@ def test_the_warning_tells_whether_old_frames_are_mixed(changes, is_warned):
     ],
 )
 def test_no_warning_where_devices_may_continue_or_should_wait(changes):
-    assert not staleness_warnings(experiment_of(**STALE | changes))
+    assert not any(staleness_warnings(experiment_of(**STALE | changes)))
 
 
 def test_a_run_gives_the_warning():

@@ -6,9 +6,9 @@ from scipy.special import exp1
 from scipy.stats import chi2
 
 from coordinator.network.network import lay_out
-from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import price_server
+from coordinator.schedule.radio_warnings import collision_warnings
 from hearsay.planning.server import plan_server
 from protocol.experiment.participation import chosen
 from protocol.link.channel import frame_layout

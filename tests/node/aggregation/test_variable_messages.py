@@ -16,7 +16,6 @@ from protocol.errors import BadInput
 from protocol.experiment.base.method_specs import DeclaredMethod
 from protocol.experiment.checks.traits import find_unmet_declarations
 from protocol.wire.frame import HEADER_BYTES
-from tests.support.reach import warnings_of
 from tests.support.rehearsal import NUM_VALUES, rehearse, seen, with_settings
 
 PER_PACKET = 15
@@ -159,16 +158,6 @@ def test_runs_with_accepted_bit_errors_resume_exactly(more):
     experiment = experiment_with("radio.ber=0.01", "radio.bad_packets=accept", "radio.max_abs_value=2", *more)
     run = rehearse(experiment, checkpoint_every=2)
     np.testing.assert_equal(rehearse(experiment, seed=1, resumes=(run, 2)).parameters, run.parameters)
-
-
-@pytest.mark.parametrize(
-    ("setting", "warns"),
-    [("radio.access=tdma", True), ("radio.access=parallel", False), ("device.cycles_per_sample=1e7", False)],
-)
-def test_slots_that_keep_their_length_are_named(setting, warns):
-    text = warnings_of(experiment_with("device.cycles_per_sample=0", setting))
-    unused = 1 - sum(length_of(k, 0) for k in range(5)) / (5 * NUM_VALUES)
-    assert (f"declares, so {unused:.0%} of their time is unused" in text) == warns
 
 
 def test_a_budget_says_that_it_reserves_the_maximum():

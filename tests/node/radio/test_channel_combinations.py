@@ -6,8 +6,8 @@ import pytest
 import hearsay
 from coordinator.network.network import lay_out
 from coordinator.results.history.energy_totals import joules_of
-from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.grid import SlotGrid
+from coordinator.schedule.radio_warnings import radio_warnings
 from protocol.errors import BadInput
 from protocol.experiment.base.method_specs import DeclaredMethod
 from protocol.experiment.sized import with_method
@@ -175,7 +175,7 @@ def test_devices_that_count_as_senders_are_named(scheme, optional, who):
     experiment = with_settings(*FLAT, *scheme, *SHORT, SAME, "budget.joules=1", "budget.harvest_joules=1")
     experiment = with_method(experiment, DeclaredMethod(optional=optional))
     grid = SlotGrid(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment))
-    [warning] = hearing_warnings(grid)
+    [warning] = radio_warnings(grid)
     assert who in warning
 
 

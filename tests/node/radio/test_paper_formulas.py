@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
-from coordinator.schedule.overhead import overhead_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.server.replay import price_server
+from coordinator.schedule.radio_warnings import radio_warnings
 from protocol.experiment.base.codec_specs import CODEC_SPECS
 from protocol.link.channel import frame_layout
 from protocol.random_streams import Purpose, link_stream
@@ -127,7 +127,7 @@ def test_budgets_and_slots_reserve_no_more_for_the_downlink_than_with_qpsk(setti
     assert shannon.rounds(0) == 3
     assert shannon.air_s(0) <= rehearse(with_settings(*settings, "radio.modulation=qpsk")).air_s(0)
     grid = SlotGrid(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment))
-    assert "where its capacity is lower" in "".join(overhead_warnings(grid))
+    assert "where its capacity is lower" in "".join(radio_warnings(grid))
 
 
 @pytest.mark.parametrize(

@@ -1,16 +1,13 @@
-"""The profile `paper` against textbook formulas, the limit on mean power, and the warnings about overhead."""
+"""The profile `paper` against textbook formulas, the limit on mean power, and its lowest rate."""
 
 import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
 from coordinator.results.history.history import History
-from coordinator.results.summary.analog_costs import analog_cost_warnings
-from coordinator.schedule.overhead import overhead_warnings
-from coordinator.schedule.pricing.grid import SlotGrid
+from coordinator.results.summary.analog_costs import power_warnings
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
-from protocol.link.channel import frame_layout
 from protocol.radio.analog_values import POWER_SHARE
 from tests.support.builders import make_report
 from tests.support.logs import STARTED
@@ -121,7 +118,7 @@ def run_with_share(tmp_path):
         experiment = experiment_with(*own, "radio.snr_db=10", *SERVER, *settings)
         found = rehearse(experiment)
         history = History([STARTED, *(one for own in found.reports.values() for one in own)])
-        return found, list(analog_cost_warnings(history, experiment))
+        return found, list(power_warnings(history))
 
     return run
 
@@ -136,7 +133,7 @@ def test_a_mean_power_is_charged_and_checked(run_with_share, share):
 @pytest.mark.parametrize(("shares", "warns"), [([0.0, 3.0] * 3, False), ([1.4, 1.6] * 3, True)])
 def test_a_mean_power_must_exceed_its_limit_significantly(shares, warns):
     reports = [make_report(0, k, analog_values={POWER_SHARE: share}) for k, share in enumerate(shares)]
-    warnings = analog_cost_warnings(History([STARTED, *reports]), experiment_with("radio.kind=analog"))
+    warnings = power_warnings(History([STARTED, *reports]))
     assert ["1.5 times" in one for one in warnings] == [True] * warns
 
 
@@ -145,70 +142,9 @@ def test_an_energy_budget_needs_a_peak_limit(run_with_share):
         run_with_share(1.0, "radio.analog.power_limit=mean", "budget.joules=1")
 
 
-@pytest.mark.parametrize(("share", "said"), [(1.0, []), (0.01, ["99% of the energy"])])
-def test_warning_of_the_energy_of_norms(run_with_share, share, said):
-    """Three norms of 512 symbols stand against two signals of 1,000 symbols."""
-    _, warnings = run_with_share(share, "device.rx_power_w=0", "device.idle_power_w=0")
-    assert len(warnings) == len(said)
-    assert all(text in line for text, line in zip(said, warnings, strict=True))
-
-
-SHANNON = ["radio.modulation=shannon", "radio.rate=adaptive", "radio.spectral_efficiency=0.1"]
-
-
-@pytest.mark.parametrize(
-    ("settings", "said"),
-    [
-        (["radio.kind=analog", "devices=40"], "side information"),
-        (["radio.kind=analog", "devices=40", PAPER], ""),
-        (["radio.kind=analog", "devices=40", "device.cycles_per_sample=1e9"], ""),
-        ([*SHANNON, "radio.snr_db=30", "radio.fading=none"], "99% of their time is unused"),
-        ([*SHANNON, "radio.snr_db=-10", "radio.fading=none"], ""),
-        ([PAPER], ""),
-        ([], ""),
-    ],
-)
-def test_warnings_of_airtime(planned, settings, said):
-    plan = planned("device.cycles_per_sample=0", "aggregation.kind=server", *settings)
-    warnings = [one for one in plan.warnings if "side information" in one or "slots" in one]
-    assert [said in one for one in warnings] == [True] * bool(said)
-
-
-@pytest.mark.parametrize(
-    ("settings", "cause"),
-    [
-        ("radio.cast=unicast graph.kind=star devices=12", "the unicasts of the device with most neighbours"),
-        ("radio.cast=unicast devices=12", ""),
-        ("radio.packet_loss=0.01 radio.max_attempts=8 graph.kind=random_pairs", "each retransmission"),
-        ("radio.packet_loss=0.01 radio.max_attempts=8 graph.kind=random_pairs radio.access=parallel", ""),
-        ("radio.packet_loss=0.01 radio.max_attempts=2 graph.kind=random_pairs", ""),
-        ("radio.rate=adaptive mobility.kind=random_waypoint radio.tx_power_dbm=40", "slowest modulation"),
-        ("aggregation.kind=tree graph.kind=ring devices=12 aggregation.chunks=1", "partial sums"),
-        ("aggregation.kind=ring", ""),
-        (f"{PAPER} graph.kind=random_pairs", ""),
-        (f"{' '.join(SHANNON)} radio.access=parallel graph.kind=random_pairs", "the lowest rate"),
-    ],
-)
-def test_warnings_of_unused_slots(planned, settings, cause):
-    warnings = [
-        one for one in planned("device.cycles_per_sample=0", *settings.split()).warnings if "unused" in one
-    ]
-    assert [cause in one for one in warnings] == [True] * bool(cause)
-
-
-def test_the_unused_share_of_a_star():
-    """On a star of 12, a superframe has 12 slots of 11 turns for 22 frames."""
-    experiment = experiment_with(
-        "radio.cast=unicast", "radio.snr_db=30", "graph.kind=star", "devices=12", "rounds=1"
-    )
-    grid = SlotGrid(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment))
-    [warning] = overhead_warnings(grid)
-    assert f"so {1 - 22 / 132:.0%} of their time" in warning
-
-
-def test_the_threshold_of_outage_is_no_rate_to_send_at(planned):
-    warnings = planned(PAPER, "radio.rate=fixed").warnings
-    assert sum("sent at this low rate" in one for one in warnings) == 1
+@pytest.mark.parametrize("setting", ["radio.rate=fixed", "radio.access=tdma"])
+def test_the_threshold_of_outage_is_no_rate_to_send_at(planned, setting):
+    assert sum("this low rate" in one for one in planned(PAPER, setting).warnings) == 1
     adaptive = planned(PAPER)
     assert adaptive.has_adaptive_rate
     assert not any("low rate" in one for one in adaptive.warnings)

@@ -6,8 +6,8 @@ from scipy.special import erfc
 from scipy.stats import binomtest
 
 from coordinator.network.network import lay_out
-from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.grid import SlotGrid
+from coordinator.schedule.radio_warnings import radio_warnings
 from hearsay.testing import check_channel
 from node.radio.radio import RadioState
 from protocol.errors import BadInput
@@ -108,7 +108,7 @@ def test_only_private_decisions_warn_of_the_worst_case():
 def test_other_unknown_senders_are_named(settings, declared, cause):
     experiment = with_method(with_settings(*CROWD, *settings), declared)
     grid = SlotGrid(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment))
-    assert [cause in line for line in hearing_warnings(grid)] == [True] * bool(cause)
+    assert [cause in line for line in radio_warnings(grid)] == [True] * bool(cause)
 
 
 @arrangements
