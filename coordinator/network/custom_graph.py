@@ -19,7 +19,7 @@ from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.graph import Graph
 from protocol.topology.given import FOR_MATRIX, GivenEdge, check_devices, weighted_edges
-from protocol.topology.unused import note_unused, note_unused_beside_weights
+from protocol.topology.unused import note_unused
 
 
 def custom_edges(graph: Graph, positions_m: Floats, seed: int, *, splits: bool) -> list[GivenEdge]:
@@ -41,7 +41,7 @@ def custom_edges(graph: Graph, positions_m: Floats, seed: int, *, splits: bool) 
         given = {"num_devices": n, "seed": seed, "positions_m": positions_m}
         found = call("graph.kind", graph.kind, given, thaw(graph.options))
         if has_weights:
-            note_unused_beside_weights(graph, found, n)
+            note_unused(graph, found)
             return [*weighted_edges(found, n, where, directed=graph.directed, splits=splits)]
         pairs = _pairs(found, graph, n, where)
     return [(a, b, None) for a, b in dict.fromkeys(pairs) if a != b]
@@ -83,7 +83,7 @@ def _pairs(found: Any, graph: Graph, num_devices: int, where: str) -> list[tuple
         ) from error
     for pair in pairs:
         check_devices(pair, num_devices, where)
-    note_unused(graph, found if isinstance(found, nx.Graph | dict) else edges, pairs, num_devices)
+    note_unused(graph, found if isinstance(found, nx.Graph | dict) else edges)
     return pairs
 
 

@@ -15,7 +15,7 @@ from protocol.random_streams import Purpose, stream
 from protocol.topology.given import FOR_MATRIX, check_devices, splits_weights, weighted_edges
 from protocol.topology.places import Places
 from protocol.topology.sources import Edges, EdgeSource
-from protocol.topology.unused import note_unused, note_unused_beside_weights
+from protocol.topology.unused import note_unused
 
 _TOLERANCE = 1e-9
 
@@ -41,7 +41,7 @@ class CustomSource(EdgeSource):
         }
         found: Any = call("graph.kind", graph.kind, given, thaw(graph.options))
         if graph.weights == "given":
-            note_unused_beside_weights(graph, found, self.num_devices)
+            note_unused(graph, found)
             listed = weighted_edges(
                 found, self.num_devices, where, directed=graph.directed, splits=self._splits
             )
@@ -51,7 +51,7 @@ class CustomSource(EdgeSource):
             setting = f"graph.directed = {str(found.is_directed()).lower()}"
             raise BadInput(f"{where}: returns a {type(found).__name__}; set {setting}")
         weights = self._read(found.edges() if is_networkx else found, where)
-        note_unused(graph, found, list(found.edges() if is_networkx else weights), self.num_devices)
+        note_unused(graph, found)
         weights = {(a, b): weight for (a, b), weight in weights.items() if a != b}
         ends = np.array(list(weights), dtype=np.intp).reshape(-1, 2)
         if all(weight is None for weight in weights.values()):

@@ -38,12 +38,12 @@ def graph():
         ("ring(weight=0.1)", "edge weights", "edge weights"),
         ("dict.fromkeys(ring().edges, 0.1)", "edge weights", "edge weights"),
         ("iter(ring(weight=0.1).edges(data='weight'))", "edge weights", ""),
-        ("ring(snr_db=3)", "edge attributes are not used: snr_db", "snr_db"),
+        ("ring(snr_db=3)", "not used: snr_db", "snr_db"),
         ("ring(nx.DiGraph)", "directions", None),
-        ("[*ring().edges, (1, 1)]", "self-loops", "self-loops"),
-        ("ring(nx.MultiGraph, edges=[(1, 0)])", "parallel edges", "parallel edges"),
-        ("ring(nodes=[(0, {'pos': (1, 2)})])", "node attributes are not used: pos", "pos"),
-        ("ring(nodes=['server'])", "not devices are not used: server", "server"),
+        ("[*ring().edges, (1, 1)]", "", ""),
+        ("ring(nx.MultiGraph, edges=[(1, 0)])", "", ""),
+        ("ring(nodes=[(0, {'pos': (1, 2)})])", "not used: pos", "pos"),
+        ("ring(nodes=['server'])", "", ""),
     ],
 )
 def test_graphs(write, tmp_path, monkeypatch, returned, fixed, changing):

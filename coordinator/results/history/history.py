@@ -73,8 +73,6 @@ class History(Attendance):
         """Device -> the rounds since its last local step."""
         self.earlier_idle_rounds = Counter[int]()
         """Device -> the length of its previous such pause."""
-        self.last_steps = Counter[int]()
-        """Device -> the local steps of the last round in which it took any."""
         self.incarnations = Counter[int]()
         """Incarnation of each device, 0 for the first."""
         self.arrivals: dict[int, int] = {}
@@ -231,8 +229,6 @@ class History(Attendance):
         if report.steps_hash:
             self.device_warnings.compare_steps(report.device, report.steps_hash)
         self.scored_after[report.device] = report.scored_after
-        if report.local_steps:
-            self.last_steps[report.device] = report.local_steps
         if report.local_steps == 0:
             if report.choice is None or report.choice.local_steps:  # otherwise a policy has let it rest
                 self.idle_rounds[report.device] += 1

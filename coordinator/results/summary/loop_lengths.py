@@ -18,11 +18,7 @@ MAX_SHARE_MISSED = 0.1
 
 def loop_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Return the most important warning about the lengths of the loops, if any."""
-    return (
-        _rounds_without_server(run, experiment)
-        or _unequal_loops(run, experiment)
-        or _missed_closing(run, experiment)
-    )
+    return _rounds_without_server(run, experiment) or _unequal_loops(run, experiment)
 
 
 def _rounds_without_server(run: History, experiment: Experiment) -> tuple[str, ...]:
@@ -79,18 +75,3 @@ def _rounds_after_loop(run: History, experiment: Experiment) -> Counter[int]:
             return Counter()  # a late client rests until the server takes its update
         rest_share = 1 - (1 - rest_share) * num_chosen(experiment) / len(learners(experiment))
     return Counter({device: n for device, n in idle.items() if rest_share**n < UNLIKELY / run.num_devices})
-
-
-def _missed_closing(run: History, experiment: Experiment) -> tuple[str, ...]:
-    """Warn of scripts that had left at a whole round before another ended an unfinished one."""
-    if experiment.training.is_timed:  # a round with fewer steps may be a whole one
-        return ()
-    short_ones = {d for d in run.finished if 0 < run.last_steps[d] < experiment.training.nominal_local_steps}
-    closing = max((run.finished[device] - run.idle_rounds[device] for device in short_ones), default=0)
-    early = sorted(d for d, rounds in run.finished.items() if 0 < rounds < closing and d not in short_ones)
-    if not early or experiment.aggregation.kind == "none":
-        return ()
-    return (
-        f"{name_devices(early)} left before the closing exchange in round {closing}, so the final models "
-        "differ; call peer.average() after the loop, or give all loops the same length",
-    )

@@ -1,16 +1,13 @@
 """Whether the host has kept up with a paced clock; if not, the wall-clock times of a run are too long."""
 
 from coordinator.results.history.history import History
-from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.runtime import MAX_LATE_SHARE
-from protocol.wire.messages.from_device import Stages
 
 MAX_MISSED = 0.01
 """Share of deadlines that a valid run with a paced clock may miss."""
 MAX_LATE_ROUNDS = 1 / 3
 """With `device.compute = "wall"`: share of a device's rounds that may be late, where more than one is."""
-_TRAIN = tuple(Stages.model_fields).index("train")
 
 
 def missed_deadlines(run: History, experiment: Experiment) -> str:
@@ -29,8 +26,8 @@ def missed_deadlines(run: History, experiment: Experiment) -> str:
         return ""
     return (
         f"{missed} of {deadlines} deadlines were missed by more than {runtime.deadline_slack_wall_s:g} s: "
-        f"this host is too slow for runtime.time_scale = {runtime.time_scale:g}, or the run was suspended"
-        f"{_advice_on_steps(run, experiment)}"
+        f"this host is too slow for runtime.time_scale = {runtime.time_scale:g}, or the run was suspended; "
+        'if local steps are slower than their model, set device.compute = "wall" to count real time'
     )
 
 
@@ -55,25 +52,4 @@ def _late_rounds(run: History, max_share: float) -> str:
     return (
         f"{worst.deadlines_missed} of {worst.num_rounds} rounds of device {device} took over "
         f"{MAX_LATE_SHARE:.0%} longer than in simulated time"
-    )
-
-
-def _advice_on_steps(run: History, experiment: Experiment) -> str:
-    """Name `device.compute = "wall"` if the steps of a device have taken longer than the clock allowed."""
-    runtime = experiment.runtime
-    settings = experiment.model_dump()
-    settings["device"]["compute"] = "wall"
-    try:
-        Experiment.model_validate(settings)
-    except (ValueError, BadInput):  # the advice would only lead to a refusal
-        return ""
-    slowest = max(
-        run.devices, key=lambda one: one.stages_wall_s[_TRAIN] - runtime.time_scale * one.compute_air_s
-    )
-    real_s = slowest.stages_wall_s[_TRAIN]
-    if real_s <= runtime.time_scale * slowest.compute_air_s + runtime.deadline_slack_wall_s:
-        return ""
-    return (
-        f"; a round's steps took {real_s / slowest.num_rounds:.3g} s, but counted as "
-        f'{slowest.compute_air_s / slowest.num_rounds:.3g} s; set device.compute = "wall" to count real time'
     )

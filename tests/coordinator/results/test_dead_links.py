@@ -1,4 +1,4 @@
-"""A warning about links that have delivered nothing names their true cause."""
+"""A warning about links that have delivered nothing has a remedy for each of their impairments."""
 
 import re
 
@@ -15,19 +15,20 @@ SHARING = ["radio.interference=add", "radio.modulation=shannon", "radio.spectral
 
 
 @pytest.mark.parametrize(
-    ("settings", "cause"),
+    ("settings", "causes"),
     [
-        (["radio.tx_power_dbm=-25"], "noise destroyed them"),
-        (SHARING, "interference destroyed them"),
-        (["radio.access=aloha", "radio.contention.send_probability=0.95"], "collisions destroyed them"),
-        (
-            [f"policy.kind={POLICIES}:fixed", "policy.tx_power_dbm=-50"],
-            "noise destroyed them at the power that the policy chose",
-        ),
+        (["radio.tx_power_dbm=-25", "radio.interference=none"], {"noise"}),
+        (SHARING, {"noise", "interference"}),
+        (["radio.access=aloha", "radio.contention.send_probability=0.95"], {"noise", "collisions"}),
     ],
 )
-def test_the_cause_is_named(settings, cause):
-    assert set(re.findall(r"\w+ destroyed [^,]+", warnings_of(with_settings(*CROWD, *settings)))) == {cause}
+def test_the_impairments_are_named(settings, causes):
+    assert set(re.findall(r"against (\w+),", warnings_of(with_settings(*CROWD, *settings)))) == causes
+
+
+def test_the_power_of_a_policy_is_named():
+    settings = f"policy.kind={POLICIES}:fixed", "policy.tx_power_dbm=-50"
+    assert "lower power that the policy chooses" in warnings_of(with_settings(*CROWD, *settings))
 
 
 def test_a_network_without_any_link_names_its_cause():

@@ -106,19 +106,6 @@ def test_a_script_that_trains_alone_for_long_gets_a_warning(lengths, warns, tmp_
     assert ["device 1 trained alone for its last 2" in one for one in warnings] == [True] * warns
 
 
-@pytest.mark.parametrize(
-    ("tails", "warns"), [(((), (5, 3)), True), (((0,), (3,)), False), (((), (5, 5)), False)]
-)
-def test_a_script_that_misses_the_closing_exchange_gets_a_warning(tails, warns, tmp_path):
-    steps = [(5,) * 40 + tail for tail in tails]
-    events = [
-        e.model_copy(update={"local_steps": steps[e.device][e.round]}) if e.kind == "report" else e
-        for e in run_of(*([{}] * len(own) for own in steps))
-    ]
-    warnings = summarise(history(events), SCRIPTS, [], tmp_path).warnings
-    assert ["device 0 left before the closing exchange" in one for one in warnings] == [True] * warns
-
-
 @pytest.mark.parametrize(("idle", "warns"), [((4, 5), True), ((1, 2, 4, 5), False)])
 def test_a_script_that_only_follows_is_no_company_unless_it_does_so_in_each_epoch(idle, warns, tmp_path):
     events = [

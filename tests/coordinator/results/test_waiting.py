@@ -5,7 +5,7 @@ import json
 import pytest
 
 from coordinator.results.history.history import history
-from coordinator.results.log.events import Finished, parse_event
+from coordinator.results.log.events import parse_event
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.notebook import as_text
 from coordinator.results.summary.summary import Summary, summarise
@@ -116,15 +116,6 @@ def test_timed_rounds_show_their_steps_and_say_once_that_they_do_not_repeat(summ
     assert [one.wait_wall_s for one in summary.waiting.devices] == waits
     assert printed(summary).count("does not repeat bit for bit") == 1
     assert summary.waiting.findings == ()
-
-
-def test_a_timed_round_with_few_steps_is_no_closing_exchange(summary_of):
-    def one_round_less(events):
-        gone = [e for e in events if e.kind != "report" or (e.device, e.round) != (0, 19)]
-        return [Finished(device=0, rounds=19) if e == Finished(device=0, rounds=20) else e for e in gone]
-
-    found = (summary_of([1.0, 1.0], one, steps=[10, 2], change=one_round_less) for one in (SCRIPTS, TIMED))
-    assert ["closing exchange" in "".join(summary.warnings) for summary in found] == [True, False]
 
 
 @pytest.mark.parametrize("change", [list, thinned])
