@@ -19,7 +19,6 @@ from protocol.experiment.files.suggestions import (
     suggest_for_section,
     suggest_key,
     suggest_list,
-    suggest_number,
 )
 from protocol.stored.formats.settings import REMOVED_KEYS, renamed
 
@@ -114,8 +113,6 @@ def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
         return f"{given}: expected a list of tables; in a file, write [[{key}]] with double brackets"
     if fault["type"] == "tuple_type":
         return f"{given}: expected a list, as in {suggest_list(value) or f'[{_shown(value)}]'}"
-    if fault["type"] in ("int_parsing", "float_parsing") and (hint := suggest_number(key, value, unit)):
-        return f"{given}: {hint}"
     if fault["type"] == "float_parsing" and key == NUMERIC_PART:
         return f"{given}: expected joules, a list of them, or a FILE:FUNCTION, which can read a table"
     if isinstance(value, dict) and key in settings_of(""):

@@ -3,7 +3,6 @@
 import re
 from collections.abc import Collection, Iterable
 from difflib import get_close_matches
-from math import log10
 from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
@@ -33,7 +32,6 @@ _COMMON_NAMES = {
     "radio.packet_loss": "bler drop_probability drop_rate loss_rate packet_error_rate per",
     "radio.path_loss": "pathloss",
     "radio.path_loss_exponent": "path_loss pathloss",
-    "radio.tx_power_dbm": "power transmit_power tx_power",
     "resources.gpus": "accelerator cuda gpu num_gpus",
     "rounds": "communication_rounds epochs iterations max_epochs num_epochs num_rounds num_server_rounds",
     "task.kind": "criterion loss_fn",
@@ -75,37 +73,13 @@ _COMMON_VALUES = {
     "rice": "rician",
     "topk": "top_k",
 }
-_SWITCHES = {
-    "awgn": ("radio.fading", "none"),
-    "iid": ("data.partition", "iid"),
-    "non_iid": ("data.partition", "dirichlet"),
-    "rayleigh": ("radio.fading", "rayleigh"),
-    "tensorboard": ("log.sinks", '["tensorboard"]'),
-    "wandb": ("log.sinks", '["wandb"]'),
-}
-"""Switch of other tools -> the setting and its value."""
-_COMPANIONS = {
-    ("aggregation.secure", "true"): ("it", ("runtime.site_files=local", "radio.kind=ideal")),
-    ("codec.kind", "random_k"): ("gossip", ("aggregation.step=0.05",)),
-    ("codec.kind", "sparse_signs"): ("it", ("method=sparseloco",)),
-    ("codec.kind", "top_k"): ("gossip", ("aggregation.step=0.2",)),
-}
-"""Setting and value that the defaults rule out -> what then needs further settings, and these settings."""
-_POWER = "radio.tx_power_dbm"
-_DERIVED = {
-    "delay latency": "a delay follows from the airtime, and so from radio.bandwidth_hz; for a real network, "
-    "use hearsay bench latency --link 100mbit,40ms",
-    "distance distance_m": "distances follow from the positions of devices; set graph.area_m",
-    "ebn0 ebno eb_n0 esn0 noise_power sinr": "set radio.snr_db, the mean SNR per symbol",
-}
-"""Quantities of a radio that are no settings -> remedy."""
 _RADIOS = {"ble": "ble", "bluetooth": "ble", "ieee802154": "ieee802154", "zigbee": "ieee802154"}
 _RADIOS |= {"lora": "lora", "wi_fi": "wifi", "wifi": "wifi"}
 """Name of a real radio -> its profile."""
 _MIN_SIMILARITY = 0.7
 """Below this ratio of difflib, names match by chance, as `backend` and `trace` do."""
 _MAX_SUGGESTED = 3
-NUMBER = r"[-+]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?"
+_NUMBER = r"[-+]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?"
 
 
 def settings_called(name: str) -> list[str]:
@@ -133,15 +107,12 @@ def settings_meant(name: str, value: str | None) -> dict[str, str | None]:
     The value decides between similar names: `snr` is radio.snr_db for 5, but radio.snr for `given`.
     """
     word = _normalised(name)
-    if word in _SWITCHES and str(value).lower() not in ("0", "false", "no", "off"):
-        return dict([_SWITCHES[word]])
     keys = value_settings_called(word)
     if value is None:
         return {key: "true" if _is_switch(key) else None for key in keys}
-    if dbm := _watts_as_dbm(word, value):
-        return {_POWER: dbm}
-    if re.fullmatch(rf"{NUMBER}([,:]{NUMBER})*", value):
-        with_unit = [key for key in all_fields() if re.search(rf"(^|\.){re.escape(word)}_(dbm?|hz|m)$", key)]
+    if re.fullmatch(rf"{_NUMBER}([,:]{_NUMBER})*", value):
+        # Not dBm, since a power without a unit may be in watts.
+        with_unit = [key for key in all_fields() if re.search(rf"(^|\.){re.escape(word)}_(db|hz|m)$", key)]
         by_other_name = [key for key, names in _COMMON_NAMES.items() if word in names.split()]
         for found in (keys, with_unit, by_other_name):
             if numeric := [key for key in found if _takes_numbers(key)]:
@@ -155,32 +126,6 @@ def settings_meant(name: str, value: str | None) -> dict[str, str | None]:
             keys = ["radio.fading"]
     keys = [key for key in keys if choice_meant(key, value)] or keys
     return {key: choice_meant(key, value) or value for key in keys}
-
-
-def remark_on(name: str, value: str | None, prefix: str = "") -> str:
-    """Return a remark in brackets on the unit of a suggested setting, or on others that it needs, if any.
-
-    prefix: what comes before each further setting, such as `--set `.
-    """
-    if value and (dbm := _watts_as_dbm(_normalised(name), value)):
-        return f" (the unit is dBm, and {value} W is {dbm} dBm)"
-    for key, fitting in settings_meant(name, value).items():
-        if found := _COMPANIONS.get((key, str(fitting).lower())):
-            subject, settings = found
-            further = (" " if prefix else " and ").join(prefix + one for one in settings)
-            return f" ({subject} then also needs {further})"
-    return ""
-
-
-def _watts_as_dbm(word: str, value: str) -> str:
-    """Convert transmit powers that have no unit and look like watts; empty for any other name or value."""
-    is_power = word in _COMMON_NAMES[_POWER].split()
-    if not is_power or not re.fullmatch(rf"{NUMBER}(,{NUMBER})*", value):
-        return ""
-    powers_w = [float(one) for one in value.split(",")]
-    if not 0 < min(powers_w) < 1:
-        return ""
-    return ",".join(f"{10 * log10(1000 * one):.4g}" for one in powers_w)
 
 
 def _is_switch(key: str) -> bool:
@@ -217,11 +162,9 @@ def _suggest_by_value(section: str, word: str, value: object) -> str:
     [(key, fitting)] = meant.items()
     if section and not key.startswith(f"{section}."):
         return ""
-    remark = remark_on(word, str(value))
     if fitting == str(value):
-        return f"did you mean {_seen_from(section, key)}?{remark}"
-    written = fitting if re.fullmatch(rf"\[.*|{NUMBER}", str(fitting)) else f'"{fitting}"'
-    return f"did you mean {key} = {written}?{remark}"
+        return f"did you mean {_seen_from(section, key)}?"
+    return f'did you mean {key} = "{fitting}"?'
 
 
 def suggest_key(section: str, name: str, known: Collection[str], value: object) -> str:
@@ -238,9 +181,6 @@ def suggest_key(section: str, name: str, known: Collection[str], value: object) 
             return f"did you mean {meant!r}?"
     if hint := _suggest_by_value(section, word, value):
         return hint
-    for names, remedy in _DERIVED.items():
-        if section in ("", "radio") and word in names.split():
-            return remedy
     keys = settings_called(word)
     if not section:  # as [train], which is also the short name of model.train
         keys = [key for key in known if word in _COMMON_NAMES.get(key, "").split()] or keys
@@ -269,7 +209,7 @@ def suggest_for_section(section: str, value: object) -> str:
         key = f"{section}.kind"
         word = choice_meant(key, value)
         meant = key if word in ("", value) else f'{key} = "{word}"'
-        return _other_setting(key, value) or f"did you mean {meant}?{remark_on(key, value)}"
+        return _other_setting(key, value) or f"did you mean {meant}?"
     if isinstance(value, bool) and (inner := settings_of(section)):
         return f"set one of them, such as {inner[0]}"
     return ""
@@ -284,7 +224,7 @@ def suggest_choice(key: str, value: object) -> str:
     if not isinstance(value, str) or key not in all_fields():
         return ""
     if word := choice_meant(key, value):
-        return f"did you mean {word!r}?{remark_on(key, word)}"
+        return f"did you mean {word!r}?"
     if other := _other_setting(key, value):
         return other
     if key in ("data.kind", "model.kind") or (key in PART_KEYS and "." in value):
@@ -294,29 +234,8 @@ def suggest_choice(key: str, value: object) -> str:
 
 def suggest_list(value: object) -> str:
     """Return the list that a single value, or text such as `64,64`, stands for."""
-    if isinstance(value, str) and re.fullmatch(rf"[(\[]?{NUMBER}(, ?{NUMBER})*,?[)\]]?", value):
-        return f"[{', '.join(re.findall(NUMBER, value))}]"
-    return ""
-
-
-def suggest_number(key: str, text: object, unit: str) -> str:
-    """Return what to write instead of text in place of a number; empty if the text is no usual mistake."""
-    if not isinstance(text, str):  # a list or a range with a value per device
-        return ""
-    if re.search(r"[\s,][\w.]+=", text):
-        return "give each setting its own --set"
-    if text.lower() in ("none", "null"):
-        return "expected a number; leave the setting out for its default"
-    if re.fullmatch(r"[1-9]\d{0,2}(,000)+", text):
-        return f"expected one number, without commas; write {text.replace(',', '')}"
-    if re.fullmatch(r"0,\d+", text) and key != "seed":
-        return f"expected one number, with a decimal point; write {text.replace(',', '.')}"
-    if re.fullmatch(rf"{NUMBER}(,{NUMBER})+", text):
-        return f"expected one number, without commas; to try several, use hearsay sweep FILE {key}={text}"
-    if not unit and (percent := re.fullmatch(rf"({NUMBER}) ?%", text)):
-        return f"expected a number; write {float(percent[1]) / 100:g}"
-    if re.fullmatch(rf"{NUMBER} ?[A-Za-z/%]+", text):
-        return f"expected a number{f' in {unit}' if unit else ''}, without a unit or a suffix"
+    if isinstance(value, str) and re.fullmatch(rf"[(\[]?{_NUMBER}(, ?{_NUMBER})*,?[)\]]?", value):
+        return f"[{', '.join(re.findall(_NUMBER, value))}]"
     return ""
 
 

@@ -68,17 +68,10 @@ OVERRIDES = {
     "workers=4": "resources.devices_per_process",
     "graph.path=edges.txt": "did you mean 'file'?",
     "codec.alpha=1": "expected one of: ",
-    "training.learning_rate=0,1": "write 0.1",
-    "rounds=1,000": "write 1000",
-    "radio.bandwidth_hz=50%": "in Hz, without a unit",
     "aggregation.kind=fedsgd": 'such as method = "fedavg"',
     "radio.snr=10": "radio.snr_db",
     "model.hidden=64,64": "as in [64, 64]",
-    "rounds=5,devices=4": "its own --set",
-    "seed=1,2": "hearsay sweep FILE seed=1,2",
-    "radio.bandwidth_hz=20MHz": "in Hz, without a unit",
-    "aggregation.participation=50%": "write 0.5",
-    "training.clip_norm=None": "leave the setting out",
+    "radio.bandwidth_hz=20MHz": "as a number [Hz]",
 }
 FILES = {
     "[radio]\nmethod = 'fedavg'": "'method', outside of any section",
