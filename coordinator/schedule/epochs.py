@@ -18,8 +18,7 @@ from coordinator.schedule.pricing.frames import COHERENCE
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.simulation import AggregationSimulation
 from coordinator.schedule.pricing.success import joint_success
-from coordinator.schedule.routes.budget import budget_weights
-from coordinator.schedule.routes.costs import Cost, LinkCosts
+from coordinator.schedule.routes.costs import Cost, LinkCosts, budget_weights
 from coordinator.schedule.routes.ring import ring_hops, ring_order
 from coordinator.schedule.routes.tree import ROOT, Tree
 from protocol.arrays import Floats

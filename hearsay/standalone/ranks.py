@@ -35,8 +35,8 @@ from protocol.experiment.files.toml_text import read_toml
 from protocol.experiment.standalone import require_standalone
 from protocol.host.network.addresses import is_local
 from protocol.host.network.connections import new_key_pair
-from protocol.host.network.keys import MIN_SECRET_BYTES, Key, read_secret
-from protocol.host.storage.files import stored_secret
+from protocol.host.network.keys import Key, read_secret
+from protocol.host.storage.files import MIN_SECRET_BYTES, stored_secret
 from protocol.host.storage.user_folders import state_folder
 from protocol.stored.rank import run_of_rank
 from protocol.wire.messages.base import PROTOCOL_VERSION

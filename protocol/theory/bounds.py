@@ -165,3 +165,18 @@ def best_gossip_learning_rate(constants: Constants, training: Training, *, conse
     )
     limit = largest_gossip_learning_rate(constants, num_local_steps=tau, consensus_rate=consensus_rate)
     return min(root, limit)
+
+
+def tolerable_noise(
+    constants: Constants, training: Training, *, consensus_rate: float, target: float
+) -> float:
+    """Return the largest sum of nu_k^2 over all rounds with which B3 meets the target; 0 if B2 misses it.
+
+    sum_k nu_k^2 <= K (target - B2) / (L / (eta tau N) + 20 L^2 / (7 delta))
+
+    This is a safe level, not a threshold: if noise dominates, B3 is loose by one to two orders of magnitude.
+    """
+    left = target - gossip_bound(constants, training, consensus_rate=consensus_rate)
+    if left <= 0:
+        return 0.0
+    return training.num_rounds * left / noise_gain(constants, training, consensus_rate=consensus_rate)

@@ -11,7 +11,6 @@ from math import fsum, log10, nan
 
 import pandas as pd
 
-from coordinator.results.history.clients import client_scores
 from coordinator.results.history.energy_totals import by_device, has_extra_costs, joules_of
 from coordinator.results.history.history import MEAN_MODEL, History
 from coordinator.results.history.real_traffic import real_traffic
@@ -19,7 +18,7 @@ from coordinator.results.log.choice_totals import ChoiceTotals
 from coordinator.results.log.events import Consensus, MeanEvaluated, Thinned
 from coordinator.results.log.totals import LinkTotals
 from protocol.wire.choice import Choice
-from protocol.wire.messages.from_device import Report
+from protocol.wire.messages.from_device import ClientScore, Report
 
 ROUND_COLUMNS = (
     "device",
@@ -263,7 +262,7 @@ def clients(run: History) -> pd.DataFrame:
 
     `name` is that of the client's group, or else its number. With `data.clients`, `device` is missing.
     """
-    scores = client_scores(run)
+    scores = _client_scores(run)
     columns = {
         "client": "int64",
         "name": "str",
@@ -337,3 +336,22 @@ def _traffic(sent: LinkTotals, received: LinkTotals) -> dict[str, float]:
 def _simulated(run: History, frame: pd.DataFrame, columns: Iterable[str]) -> pd.DataFrame:
     """Replace simulated costs by NaN if the run had no simulated time."""
     return frame.assign(**dict.fromkeys(columns, nan)) if run.started.clock == "wall" else frame
+
+
+def _client_scores(run: History) -> list[ClientScore]:
+    """Return the scores that servers have reported, or else those of devices with their own test samples."""
+    if run.clients:
+        return [one for _, one in sorted(run.clients.items())]
+    started, values = run.started, {name: run.last_values(name) for name in run.metrics}
+    return [
+        ClientScore(
+            client=device,
+            name=name,
+            device=device,
+            num_samples=started.num_samples[device],
+            num_test=started.num_test[device],
+            metrics={metric: own[device] for metric, own in values.items() if device in own},
+        )
+        for device, name in enumerate(started.client_names)
+        if started.num_samples[device] or started.num_test[device]
+    ]

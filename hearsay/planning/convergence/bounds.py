@@ -30,6 +30,7 @@ from protocol.theory.bounds import (
     averaging_bound,
     harmonic_mean,
     largest_gossip_learning_rate,
+    tolerable_noise,
     violated_conditions,
 )
 from protocol.theory.constants import Constants
@@ -41,7 +42,6 @@ from protocol.theory.gossip.minimum import (
     minimum_success_probability,
     required_consensus_rate,
 )
-from protocol.theory.gossip.noise import tolerable_noise
 from protocol.theory.gossip.split import SplitCosts, best_split
 
 MAX_GOSSIP_STEPS = 16

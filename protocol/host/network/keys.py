@@ -13,11 +13,9 @@ from typing import Annotated, TypeAlias
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from protocol.errors import BadInput
-from protocol.host.storage.files import require_small
+from protocol.host.storage.files import MIN_SECRET_BYTES, require_small
 
 Key: TypeAlias = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
-MIN_SECRET_BYTES = 32
-"""Minimum length of a secret: 128 random bits as hexadecimal digits."""
 STDIN = Path("/dev/stdin")
 """Stands for standard input, also where there is no such file."""
 

@@ -16,7 +16,8 @@ T = TypeVar("T")
 
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
 """Errors of a file system without locks, such as Lustre unless it is mounted with `flock`."""
-SECRET_BYTES = 32
+MIN_SECRET_BYTES = 32
+"""Minimum length of a secret: 128 random bits as hexadecimal digits."""
 MAX_SMALL_BYTES = 64 * 2**20
 """The limit for files of settings and short records, which are read whole."""
 
@@ -117,9 +118,9 @@ def stored_secret(file: Path) -> bytes:
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with os.fdopen(os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600), "r+b") as opened:
         lock(opened.fileno(), wait=True)
-        if len(secret := opened.read()) < SECRET_BYTES:
+        if len(secret := opened.read()) < MIN_SECRET_BYTES:
             opened.seek(0)
-            opened.write(secret := secrets.token_hex(SECRET_BYTES).encode())
+            opened.write(secret := secrets.token_hex(MIN_SECRET_BYTES).encode())
             opened.flush()
             os.fsync(opened.fileno())
     return secret

@@ -6,7 +6,7 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from coordinator.schedule.routes.budget import budget_weights
+from coordinator.schedule.routes.costs import budget_weights
 from coordinator.schedule.routes.energy_tree import min_energy_tree
 from coordinator.schedule.routes.spanning import minimum_spanning_tree
 from coordinator.schedule.routes.tree import ABSENT, ROOT, Tree

@@ -7,10 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from protocol.theory.bounds import analog_bound, gossip_bound
+from protocol.theory.bounds import analog_bound, gossip_bound, tolerable_noise
 from protocol.theory.constants import MAX_ROUNDS, Constants, Training
 from protocol.theory.gossip.digital_or_analog import Candidate, forecast
-from protocol.theory.gossip.noise import tolerable_noise
 
 fixed = settings(derandomize=True, deadline=None, max_examples=60)
 TASK = Constants(smoothness=2.0, gradient_variance=3.0, heterogeneity=5.0, initial_gap=7.0)
