@@ -92,12 +92,7 @@ def packet_loss_probability(
 
 
 def mean_packet_loss(
-    radio: Radio,
-    mean_snr_db: float,
-    packet_bits: int,
-    *,
-    modulation: Modulation | None = None,
-    table: PacketErrorTable | None = None,
+    radio: Radio, mean_snr_db: float, packet_bits: int, *, table: PacketErrorTable | None = None
 ) -> float:
     """Return the expected share of packets that fail their CRC, averaged over fading.
 
@@ -111,9 +106,7 @@ def mean_packet_loss(
         has_path = 10 ** (mean_snr_db / 10) > NO_PATH_SNR
         return float(np.mean(gains < radio.analog.gain_threshold)) if has_path else 1.0
     snr = 10 ** (mean_snr_db / 10) * gains
-    return float(
-        np.mean(packet_loss_probability(radio, modulation or radio.modulation, snr, packet_bits, table))
-    )
+    return float(np.mean(packet_loss_probability(radio, radio.modulation, snr, packet_bits, table)))
 
 
 def loss_after_attempts(loss: Floats, attempts: int, *, fresh: bool) -> float:

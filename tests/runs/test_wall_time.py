@@ -78,7 +78,7 @@ def test_work_before_the_final_average_belongs_to_the_last_round(launch, tmp_pat
 def test_a_late_run_names_the_setting(launch):
     stderr, code = launch("plain", "device.compute=measured", "runtime.deadline_slack_wall_s=0.1")
     assert code == EXIT_FAILED
-    assert stderr.rstrip().endswith('set device.compute = "wall" to count real time')
+    assert stderr.rstrip().endswith('set device.compute = "wall" to count real time)')
 
 
 def test_built_in_trainer(whole_run):

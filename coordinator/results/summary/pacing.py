@@ -26,8 +26,8 @@ def missed_deadlines(run: History, experiment: Experiment) -> str:
         return ""
     return (
         f"{missed} of {deadlines} deadlines were missed by more than {runtime.deadline_slack_wall_s:g} s: "
-        f"this host is too slow for runtime.time_scale = {runtime.time_scale:g}, or the run was suspended; "
-        'if local steps are slower than their model, set device.compute = "wall" to count real time'
+        f"this host is too slow for runtime.time_scale = {runtime.time_scale:g}, or the run was suspended "
+        '(if local steps are slower than their model, set device.compute = "wall" to count real time)'
     )
 
 

@@ -192,8 +192,8 @@ def test_paced_run_with_missed_deadlines():
     assert (late.valid, late.deadlines_missed) == (False, 3)
     assert late.invalid_reason == (
         "3 of 200 deadlines were missed by more than 0.125 s: this host is too slow for runtime.time_scale = "
-        "0.5, or the run was suspended; "
-        'if local steps are slower than their model, set device.compute = "wall" to count real time'
+        "0.5, or the run was suspended "
+        '(if local steps are slower than their model, set device.compute = "wall" to count real time)'
     )
     assert not paced(10, 1).valid
     assert paced(10, 20).invalid_reason.startswith("20 of 20 deadlines")

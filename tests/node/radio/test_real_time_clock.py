@@ -223,8 +223,8 @@ def test_paced_run_on_a_slow_host(whole_run):
     assert summary["valid"] is False
     assert summary["invalid_reason"] == (
         f"{summary['deadlines_missed']} of {num_deadlines} deadlines were missed by more than 1e-06 s: "
-        f"this host is too slow for runtime.time_scale = 1e-06, or the run was suspended; "
-        'if local steps are slower than their model, set device.compute = "wall" to count real time'
+        f"this host is too slow for runtime.time_scale = 1e-06, or the run was suspended "
+        '(if local steps are slower than their model, set device.compute = "wall" to count real time)'
     )
     assert run.table.endswith(f"hearsay: the results are not valid: {summary['invalid_reason']}\n")
     assert summary["air_s"] == whole_run().summary["air_s"]  # simulated time does not depend on the host

@@ -151,14 +151,6 @@ def test_packet_loss_with_fading(fading, packet_bits, modulation):
         assert mean_packet_loss(radio, snr_db, packet_bits) == pytest.approx(integral, abs=SLICES_ERROR)
 
 
-def test_modulation_argument():
-    radio = Radio(modulation="qam64")
-    assert mean_packet_loss(radio, 20, 4096) == mean_packet_loss(radio, 20, 4096, modulation="qam64")
-    assert mean_packet_loss(radio, 20, 4096, modulation="bpsk") == mean_packet_loss(
-        Radio(modulation="bpsk"), 20, 4096
-    )
-
-
 def test_packet_loss_with_a_code():
     """Rate 1/2 and a coding gain of 5 dB equal an SNR that is 3.0103 + 5 dB higher."""
     coded = Radio(code_rate=0.5, coding_gain_db=5)
