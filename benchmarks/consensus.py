@@ -29,7 +29,7 @@ from matplotlib.ticker import LogLocator, NullLocator
 
 from benchmarks.support.runs import environment
 from coordinator.network.network import Network, lay_out, row
-from coordinator.results.figures.drawing import INK, PALE, RUN_STYLES, Dash, dress
+from coordinator.results.figures.drawing import COLOURS, DASHES, INK, PALE, Dash, dress
 from node.aggregation.create import create_aggregator
 from node.control.control import Control
 from node.host.stopwatch import Stopwatch
@@ -65,7 +65,7 @@ CASES: dict[str, tuple[Analog, Aggregation]] = {
 }
 
 
-STYLES: tuple[tuple[str, Dash], ...] = (*RUN_STYLES, (INK, (0, (3, 1, 1, 1, 1, 1))))
+STYLES: tuple[tuple[str, Dash], ...] = (*zip(COLOURS, DASHES, strict=False), (INK, (0, (3, 1, 1, 1, 1, 1))))
 FLOAT32_FLOOR = 1e-14
 """Consensus error below which only rounding is left: float32 keeps 24 bits of values below 1."""
 LINE_SHARE = 0.06

@@ -10,24 +10,27 @@ from textwrap import fill
 import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from matplotlib.ticker import FixedLocator, FuncFormatter, NullFormatter, NullLocator
 
 from coordinator.results.figures.drawing import (
     COLOURS,
     DASHES,
     INK,
-    MARKERS,
     PALE,
     RED,
     Dash,
     default_style,
+    draw_means,
     dress,
+    label_rows,
+    line_style,
     log_scale_if_wide,
-    plain,
     save_whole,
+    set_headline,
+    ticks_at,
 )
 from hearsay.bench.bottleneck import share
 from hearsay.bench.record import BenchRecord, CaseRecord, middle, shown_stages
+from protocol.arrays import Floats
 
 PLOTTED_LIMITS: dict[str, tuple[str, Dash]] = {
     "baseline_wall_s": ("baseline", "-"),
@@ -47,14 +50,8 @@ def draw(record: BenchRecord, path: Path) -> None:
     width = 19 if has_curves else 11
     figure = Figure(figsize=(width, 1.2 + row_height * len(params)), dpi=120, layout="constrained")
     noisy = next((f"\n{fill(warning, 12 * width)}" for warning in record.noise_warnings), "")
-    figure.suptitle(
-        f"Wall-clock time of a round, medians over repeats ({_repeats(record)}) of "
-        f"{record.rounds} rounds\n{record.environment.machine}{noisy}",
-        x=0.008,
-        ha="left",
-        fontsize=11,
-        color=RED if noisy else INK,
-    )
+    title = f"Wall-clock time of a round, medians over repeats ({_repeats(record)}) of {record.rounds} rounds"
+    set_headline(figure, f"{title}\n{record.environment.machine}{noisy}", RED if noisy else INK)
     rows = figure.subplots(len(params), 4 if has_curves else 2, squeeze=False)
     for row, size in zip(rows, params, strict=True):
         cases = [case for case in record.cases if case.case.params == size]
@@ -89,12 +86,9 @@ def _draw_rounds(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], n
     dress(axes, f"round, {name}", "devices", "wall-clock ms: median, bar to p95")
     drawn = []
     for number, line in enumerate(_lines(cases)):
-        x = np.array([case.case.devices for case in line])
-        p50 = np.array([1e3 * middle(case, lambda m: m.all_devices.round.p50) for case in line])
-        p95 = np.array([1e3 * middle(case, lambda m: m.all_devices.round.p95) for case in line])
-        style = _style(number)
-        axes.plot(x, p50, label=_label(line[0]), linestyle=style[1], color=style[0], marker=style[2])
-        axes.vlines(x, p50, np.fmax(p50, p95), color=style[0], alpha=0.45, linewidth=2.5)
+        p50, p95 = _rounds_ms(line)
+        style = line_style(number) | {"label": _label(line[0])}
+        draw_means(axes, [case.case.devices for case in line], p50, (p50, p95), style, bars=True)
         drawn.append(p95)
     params = cases[0].case.params
     sizes = sorted((s for s in record.sizes if s.size.params == params), key=lambda s: s.size.devices)
@@ -115,13 +109,10 @@ def _draw_rounds(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], n
 def _draw_bars(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], name: str) -> None:
     """Draw the same for a single number of devices, with a horizontal bar for each case."""
     dress(axes, f"round, {name}", "wall-clock ms: median, line to p95", "")
-    y = np.arange(len(cases))[::-1]
-    p50 = np.array([1e3 * middle(case, lambda m: m.all_devices.round.p50) for case in cases])
-    p95 = np.array([1e3 * middle(case, lambda m: m.all_devices.round.p95) for case in cases])
+    y = label_rows(axes, [f"{case.case.devices}, {_label(case)}" for case in cases])
+    p50, p95 = _rounds_ms(cases)
     axes.barh(y, p50, color=COLOURS[0], height=0.75)
-    axes.hlines(y, p50, np.fmax(p50, p95), color=INK)
-    axes.set_yticks(y, [f"{case.case.devices}, {_label(case)}" for case in cases], fontsize=7)
-    axes.grid(visible=False, axis="y")
+    axes.hlines(y, p50, p95, color=INK)
     if limits := record.limits_of(cases[0].case).values():
         baseline_ms = 1e3 * median(one.baseline_wall_s for one in limits)
         axes.axvline(baseline_ms, color=COLOURS[1], linestyle=DASHES[1], label="baseline")
@@ -131,16 +122,14 @@ def _draw_bars(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], nam
 def _draw_stages(axes: Axes, cases: Sequence[CaseRecord]) -> None:
     """Draw the share of each stage in the mean round of every case."""
     dress(axes, "stages of a round", "share of the mean round (%)", "")
-    y = np.arange(len(cases))[::-1]
+    y = label_rows(axes, [f"{case.case.devices}, {_label(case)}" for case in cases])
     left = np.zeros(len(cases))
     stages = shown_stages(cases)
     for stage, colour in zip(stages, cycle(COLOURS)):
         percent = np.array([100 * share(case, [stage]) for case in cases])
         axes.barh(y, percent, left=left, color=colour, label=stage, height=0.75)
         left += percent
-    axes.set_yticks(y, [f"{case.case.devices}, {_label(case)}" for case in cases], fontsize=7)
     axes.set_xlim(0, 100)
-    axes.grid(visible=False, axis="y")
     _legend_below(axes, len(stages))
 
 
@@ -162,12 +151,16 @@ def _draw_each(axes: Axes, cases: Sequence[CaseRecord], number: Callable[[CaseRe
     """Draw one number of every case over the number of devices."""
     top = 0.0
     for index, line in enumerate(_lines(cases)):
-        colour, dash, marker = _style(index)
-        x = [case.case.devices for case in line]
         y = [number(case) for case in line]
-        axes.plot(x, y, color=colour, linestyle=dash, marker=marker, label=_label(line[0]))
+        axes.plot([case.case.devices for case in line], y, markersize=4, **line_style(index))
         top = np.nanmax([top, *y])
     axes.set_ylim(0, 1.1 * top)
+
+
+def _rounds_ms(cases: Sequence[CaseRecord]) -> tuple[Floats, Floats]:
+    """Return the median round of each case, and its 95th percentile."""
+    p50 = np.array([1e3 * middle(case, lambda m: m.all_devices.round.p50) for case in cases])
+    return p50, np.fmax(p50, [1e3 * middle(case, lambda m: m.all_devices.round.p95) for case in cases])
 
 
 def _round_ms_per_device(case: CaseRecord) -> float:
@@ -186,10 +179,6 @@ def _lines(cases: Sequence[CaseRecord]) -> list[list[CaseRecord]]:
     return list(groups.values())
 
 
-def _style(number: int) -> tuple[str, Dash, str]:
-    return COLOURS[number % len(COLOURS)], DASHES[number % len(DASHES)], MARKERS[number % len(MARKERS)]
-
-
 def _label(case: CaseRecord) -> str:
     lock = ", one process" if case.bound_by_interpreter_lock else ""
     return ", ".join(filter(None, (case.case.method, case.labelled.way, case.case.radio))) + lock
@@ -197,10 +186,6 @@ def _label(case: CaseRecord) -> str:
 
 def _scale_devices(axes: Axes, cases: Sequence[CaseRecord]) -> None:
     """Scale the axis logarithmically, with a tick at each number of devices."""
-    devices = sorted({case.case.devices for case in cases})
-    axes.set_xscale("log", base=2)
-    axes.set_xlim(devices[0] / 1.25, devices[-1] * 1.25)
-    axes.xaxis.set_major_locator(FixedLocator(devices))
-    axes.xaxis.set_major_formatter(FuncFormatter(plain))
-    axes.xaxis.set_minor_locator(NullLocator())
-    axes.xaxis.set_minor_formatter(NullFormatter())
+    devices = [case.case.devices for case in cases]
+    ticks_at(axes, devices, log=True)
+    axes.set_xlim(min(devices) / 1.25, max(devices) * 1.25)

@@ -1,7 +1,10 @@
 """Draws the curves of `hearsay link --sweep`: measured points on theoretical lines."""
 
-from math import floor, log10
+from collections.abc import Iterator
+from itertools import product
+from math import floor, inf, log10
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from matplotlib.axes import Axes
@@ -10,15 +13,14 @@ from matplotlib.lines import Line2D
 from matplotlib.ticker import EngFormatter, LogFormatterMathtext, LogLocator, NullFormatter
 
 from coordinator.results.figures.drawing import (
-    COLOURS,
-    DASHES,
-    INK,
-    MARKERS,
     PALE,
     default_style,
+    draw_means,
     dress,
+    line_style,
     save_whole,
     say,
+    set_headline,
 )
 from hearsay.link_curves.options import SETTINGS
 from hearsay.link_curves.point import LinkPoint
@@ -27,26 +29,9 @@ from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.host.storage.files import temporary_path
 
+AFTER_ARQ = "per_after_arq"
 DECADES = 8
 """Most decades on a logarithmic axis."""
-
-
-class Style:
-    """The style of a curve: its colour for modulation or fading; colour and dashes if both vary."""
-
-    def __init__(self, sweep: Sweep, number: int) -> None:
-        modulations = list(dict.fromkeys(curve.modulation for curve in sweep.curves))
-        fadings = list(dict.fromkeys(curve.fading for curve in sweep.curves))
-        curve = sweep.curves[number]
-        colour, look = number, 0
-        fading = "no fading" if curve.fading == "none" else curve.fading
-        self.label = fading if len(modulations) == 1 else curve.modulation
-        if len(modulations) > 1 and len(fadings) > 1:
-            colour, look = modulations.index(curve.modulation), fadings.index(curve.fading)
-            self.label = f"{curve.modulation}, {fading}"
-        self.colour = COLOURS[colour % len(COLOURS)]
-        self.dash = DASHES[look % len(DASHES)]
-        self.marker = MARKERS[look % len(MARKERS)]
 
 
 def refuse_unwritable(path: Path) -> None:
@@ -67,34 +52,22 @@ def refuse_unwritable(path: Path) -> None:
 def draw(sweep: Sweep, measured: CurvePoints, path: Path) -> None:
     """Draw a sweep into a PNG file, which is replaced atomically."""
     figure = Figure(figsize=(11, 8.6), dpi=140, layout="constrained")
-    title = f"one link, measured and theoretical\n{headline(measured[0][0], sweep)}"
-    figure.suptitle(title, x=0.008, ha="left", fontsize=11, color=INK)
+    set_headline(figure, f"one link, measured and theoretical\n{headline(measured[0][0], sweep)}")
     (ber, per), (goodput, energy) = figure.subplots(2, 2)
     draw_ber(ber, sweep, measured)
     draw_packet_loss(per, sweep, measured)
     draw_goodput(goodput, sweep, measured)
     draw_energy(energy, sweep, measured)
-    keys = [
-        Line2D(
-            [], [], color=PALE, marker="o", markersize=4, linestyle="none", label="measured, 99 % interval"
-        ),
-        Line2D([], [], color=PALE, label="theory"),
+    key: dict[str, Any] = {"color": PALE, "marker": "o"}
+    styles = [
+        key | {"linestyle": "none", "label": "measured, 99 % interval"},
+        key | {"marker": "", "label": "theory"},
     ]
-    if any(bench.experiment.radio.attempts > 1 for curve in sweep.curves for bench in curve.benches):
-        keys.append(
-            Line2D(
-                [],
-                [],
-                color=PALE,
-                marker="o",
-                markersize=4,
-                markerfacecolor="none",
-                linewidth=0.8,
-                label="after ARQ",
-            )
-        )
+    if _retransmits(measured):
+        styles.append(key | {"markerfacecolor": "white", "linewidth": 0.8, "label": "after ARQ"})
     if len(sweep.curves) > 1:
-        keys += [_key(Style(sweep, number)) for number in range(len(sweep.curves))]
+        styles += _styles(sweep)
+    keys = [Line2D([], [], markersize=4, **style) for style in styles]
     figure.legend(handles=keys, loc="outside lower left", ncols=6, frameon=False, fontsize=8)
     save_whole(figure, path)
 
@@ -102,36 +75,19 @@ def draw(sweep: Sweep, measured: CurvePoints, path: Path) -> None:
 def draw_ber(axes: Axes, sweep: Sweep, measured: CurvePoints) -> None:
     """Draw the bit-error rate over all transmitted bits; points without errors have no mark."""
     _dress(axes, sweep, "bit-error rate", "fraction of flipped bits")
-    for number, points in enumerate(measured):
-        style, x = Style(sweep, number), np.array(sweep.values, dtype=np.float64)
-        _theory(axes, x, _column(points, "ber_theory"), style)
-        _measured(axes, x, points, "ber", style)
-    _log_scale(axes, [p.ber for points in measured for p in points])
+    _draw_shares(axes, sweep, measured, ["ber"])
 
 
 def draw_packet_loss(axes: Axes, sweep: Sweep, measured: CurvePoints) -> None:
     """Draw packet loss at the first attempt (filled marks) and after ARQ (hollow marks)."""
     _dress(axes, sweep, "packet loss", "fraction of packets that failed their CRC")
-    retransmits = False
-    for number, points in enumerate(measured):
-        style, x = Style(sweep, number), np.array(sweep.values, dtype=np.float64)
-        _theory(axes, x, _column(points, "per_theory"), style)
-        _measured(axes, x, points, "per", style)
-        if any(point.max_attempts > 1 for point in points):
-            retransmits = True
-            _theory(axes, x, _column(points, "per_after_arq_theory"), style, thin=True)
-            _measured(axes, x, points, "per_after_arq", style, hollow=True)
-    shares = [p.per_after_arq if retransmits else p.per for points in measured for p in points]
-    _log_scale(axes, [*shares, *(p.per for points in measured for p in points)])
+    _draw_shares(axes, sweep, measured, ["per", AFTER_ARQ] if _retransmits(measured) else ["per"])
 
 
 def draw_goodput(axes: Axes, sweep: Sweep, measured: CurvePoints) -> None:
     """Draw the delivered payload per second of airtime."""
     _dress(axes, sweep, "goodput", "payload delivered per second of airtime")
-    for number, points in enumerate(measured):
-        style, x = Style(sweep, number), np.array(sweep.values, dtype=np.float64)
-        _theory(axes, x, _column(points, "goodput_bps_theory"), style)
-        _plain_marks(axes, x, _column(points, "goodput_bps"), style)
+    _draw_curves(axes, sweep, measured, ["goodput_bps"])
     axes.set_ylim(bottom=0)
     axes.yaxis.set_major_formatter(EngFormatter("bit/s"))
 
@@ -143,10 +99,7 @@ def draw_energy(axes: Axes, sweep: Sweep, measured: CurvePoints) -> None:
     if not values:
         say(axes, "no packet arrived")
         return
-    for number, points in enumerate(measured):
-        style, x = Style(sweep, number), np.array(sweep.values, dtype=np.float64)
-        _theory(axes, x, _column(points, "joules_per_bit_theory"), style)
-        _plain_marks(axes, x, _column(points, "joules_per_bit"), style)
+    _draw_curves(axes, sweep, measured, ["joules_per_bit"])
     axes.set_yscale("log")
     axes.set_ylim(min(values) / 1.5, min(max(values), 1e4 * min(values)) * 1.5)
     axes.yaxis.set_major_formatter(EngFormatter("J"))
@@ -161,47 +114,48 @@ def _dress(axes: Axes, sweep: Sweep, title: str, y: str) -> None:
 
 
 def _column(points: tuple[LinkPoint, ...], name: str) -> Floats:
-    """Return one field of all points; nan for None."""
-    values = [getattr(point, name) for point in points]
-    return np.array([np.nan if value is None else value for value in values], dtype=np.float64)
+    """Return one field of all points; nan for None, or if there is no such field."""
+    return np.array([getattr(point, name, None) for point in points], dtype=np.float64)
 
 
-def _theory(axes: Axes, x: Floats, y: Floats, style: Style, *, thin: bool = False) -> None:
-    axes.plot(x, y, color=style.colour, linestyle=style.dash, linewidth=0.8 if thin else 1.4, zorder=2)
+def _retransmits(measured: CurvePoints) -> bool:
+    return any(point.max_attempts > 1 for points in measured for point in points)
 
 
-def _measured(
-    axes: Axes, x: Floats, points: tuple[LinkPoint, ...], name: str, style: Style, *, hollow: bool = False
+def _styles(sweep: Sweep) -> Iterator[dict[str, Any]]:
+    """Yield the style of each curve: a colour for its modulation or fading, and dashes too if both vary."""
+    modulations = list(dict.fromkeys(curve.modulation for curve in sweep.curves))
+    fadings = list(dict.fromkeys(curve.fading for curve in sweep.curves))
+    for number, curve in enumerate(sweep.curves):
+        fading = "no fading" if curve.fading == "none" else curve.fading
+        if len(modulations) > 1 and len(fadings) > 1:
+            style = line_style(fadings.index(curve.fading), colour=modulations.index(curve.modulation))
+            yield style | {"label": f"{curve.modulation}, {fading}"}
+        else:
+            yield line_style(0, colour=number) | {
+                "label": fading if len(modulations) == 1 else curve.modulation
+            }
+
+
+def _draw_curves(
+    axes: Axes, sweep: Sweep, measured: CurvePoints, names: list[str], above: float = -inf
 ) -> None:
-    """Mark measured shares with their intervals; a logarithmic axis cannot show 0."""
-    share = _column(points, name)
-    some = share > 0
-    low, high = _column(points, f"{name}_low")[some], _column(points, f"{name}_high")[some]
-    axes.vlines(x[some], low, high, color=style.colour, linewidth=1, alpha=0.6, zorder=3)
-    _plain_marks(axes, x[some], share[some], style, hollow=hollow)
+    """Draw fields of the points: the theory as lines, and the measured values above a limit as marks."""
+    x = np.array(sweep.values, dtype=np.float64)
+    for (style, points), name in product(zip(_styles(sweep), measured, strict=True), names):
+        own = style | {"linewidth": 1.2}
+        if name == AFTER_ARQ:
+            own = style | {"linewidth": 0.8, "markerfacecolor": "white"}
+        axes.plot(x, _column(points, f"{name}_theory"), **own | {"marker": ""})
+        shown = _column(points, name) > above
+        y, low, high = (_column(points, name + end)[shown] for end in ("", "_low", "_high"))
+        draw_means(axes, x[shown], y, (low, high), own | {"linestyle": "none"}, bars=True)
 
 
-def _plain_marks(axes: Axes, x: Floats, y: Floats, style: Style, *, hollow: bool = False) -> None:
-    axes.plot(
-        x,
-        y,
-        color=style.colour,
-        linestyle="none",
-        marker=style.marker,
-        markersize=4,
-        markerfacecolor="white" if hollow else style.colour,
-        zorder=4,
-    )
-
-
-def _key(style: Style) -> Line2D:
-    return Line2D(
-        [], [], color=style.colour, linestyle=style.dash, marker=style.marker, markersize=4, label=style.label
-    )
-
-
-def _log_scale(axes: Axes, shares: list[float]) -> None:
-    """Make the y axis logarithmic, from the lowest measured share up."""
+def _draw_shares(axes: Axes, sweep: Sweep, measured: CurvePoints, names: list[str]) -> None:
+    """Draw shares on a logarithmic axis, from the lowest measured one up; it cannot show 0."""
+    _draw_curves(axes, sweep, measured, names, above=0)
+    shares = (getattr(point, name) for points in measured for point in points for name in names)
     lowest = min((share for share in shares if share > 0), default=1e-3)
     axes.set_yscale("log")
     axes.set_ylim(10.0 ** max(floor(log10(0.7 * lowest)), -DECADES), 1.5)

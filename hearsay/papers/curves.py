@@ -3,24 +3,32 @@
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import TypeAlias
 
 import numpy as np
 import numpy.typing as npt
 from matplotlib import rc_context
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from matplotlib.ticker import NullFormatter, NullLocator
+from matplotlib.rcsetup import cycler
 
 import hearsay
+from coordinator.results.figures.drawing import (
+    COLOURS,
+    INK,
+    PALE,
+    RED,
+    default_style,
+    draw_means,
+    dress,
+    label_rows,
+    line_style,
+    ticks_at,
+)
+
+__all__ = ["INK", "PALE", "RED", "dress", "ticks_at"]  # passed on to the comparisons
 
 Floats: TypeAlias = npt.NDArray[np.float64]
-Place: TypeAlias = Literal[
-    "best", "upper left", "upper right", "lower left", "lower right", "center left", "center right"
-]
-INK, PALE, RED = "#333333", "#777777", "#C00000"
-DASHES = ("-", (0, (5, 1.5)), (0, (1, 1)), (0, (5, 1, 1, 1)))
-MARKERS = ("o", "s", "^", "D", "v")  # one more than dashes, so that curves differ without colours, too
 FAR_RIGHT = 0.6
 """Share of a panel's width beyond which a label is placed to the left of its line."""
 DOTS_APART = 0.26
@@ -38,62 +46,24 @@ class Curve:
 
 @contextmanager
 def page_style() -> Iterator[None]:
-    """Draw with the colours and lines of `hearsay plot`, and with letters for a screen."""
-    with (
-        hearsay.paper_style(),
-        rc_context(
-            {
-                "font.family": "sans-serif",
-                "mathtext.fontset": "dejavusans",
-                "axes.axisbelow": True,
-                "axes.titlesize": 11,
-                "axes.titleweight": "bold",
-                "axes.titlelocation": "left",
-                "axes.titlecolor": INK,
-                "axes.labelsize": 9,
-                "axes.edgecolor": PALE,
-                "xtick.color": PALE,
-                "xtick.labelcolor": INK,
-                "ytick.color": PALE,
-                "ytick.labelcolor": INK,
-                "legend.frameon": False,
-                "legend.labelcolor": INK,
-            }
-        ),
-    ):
+    """Draw with the colours and legends of all figures."""
+    legends = {"legend.frameon": False, "legend.fontsize": 8, "legend.handlelength": 3}
+    with default_style(), rc_context({"axes.prop_cycle": cycler(color=COLOURS), **legends}):
         yield
 
 
 def panels(number: int, *, height: float = 3.9) -> tuple[Figure, list[Axes]]:
     """Create a figure with panels side by side."""
-    figure = Figure(figsize=(5.6 * number, height), dpi=130, layout="constrained")
+    figure = Figure(figsize=(max(5.6 * number, 7.2), height), dpi=130, layout="constrained")
     return figure, list(figure.subplots(1, number, squeeze=False).flat)
 
 
-def dress(axes: Axes, title: str, x: str, y: str, *, aside: str = "") -> None:
-    """Set the title and labels of a panel, and a short note to the right of its title."""
-    axes.set(title=title, xlabel=x, ylabel=y)
-    axes.set_title(aside, loc="right", fontsize=8, fontweight="normal", color=PALE)
-
-
 def draw_curves(axes: Axes, curves: Sequence[Curve]) -> None:
-    """Draw means as lines with markers, and their intervals as error bars."""
+    """Draw means as lines with markers, and their intervals as bars."""
     for number, curve in enumerate(curves):
         mean, half = columns(curve.estimates)
-        axes.errorbar(
-            curve.x,
-            mean,
-            half,
-            color=f"C{number}",
-            linestyle=DASHES[number % len(DASHES)],
-            marker=MARKERS[number % len(MARKERS)],
-            markersize=4.5,
-            linewidth=1.6,
-            elinewidth=1.2,
-            capsize=3,
-            label=curve.label,
-            zorder=3,
-        )
+        style = line_style(number) | {"label": curve.label}
+        draw_means(axes, curve.x, mean, (mean - half, mean + half), style, bars=True)
 
 
 def columns(estimates: Sequence[hearsay.Estimate | None]) -> tuple[Floats, Floats]:
@@ -124,56 +94,17 @@ def mark(axes: Axes, x: float, text: str, *, colour: str = INK) -> None:
 def bars(axes: Axes, labels: Sequence[str], estimates: Sequence[hearsay.Estimate | None]) -> None:
     """Draw a horizontal bar for each label with its interval, the first on top."""
     mean, half = columns(estimates)
-    places = np.arange(len(labels))[::-1]
-    axes.barh(places, mean, xerr=half, height=0.62, color="C0", ecolor=INK, capsize=3, zorder=3)
-    axes.set_yticks(places, labels)
-    axes.grid(visible=False, axis="y")
+    axes.barh(label_rows(axes, labels), mean, xerr=half, height=0.62, color="C0", ecolor=INK, capsize=3)
     axes.set_xlim(left=0)
 
 
 def dots(axes: Axes, labels: Sequence[str], series: Mapping[str, Sequence[hearsay.Estimate | None]]) -> None:
     """Draw a dot with its interval for each label and series, the first label on top."""
-    places = np.arange(len(labels))[::-1]
+    places = label_rows(axes, labels)
     for number, (name, estimates) in enumerate(series.items()):
         mean, half = columns(estimates)
-        axes.errorbar(
-            mean,
-            places + DOTS_APART * ((len(series) - 1) / 2 - number),
-            xerr=half,
-            linestyle="none",
-            color=f"C{number}",
-            marker=MARKERS[number],
-            markersize=5.5,
-            elinewidth=1.4,
-            capsize=3,
-            label=name,
-            zorder=3,
-        )
-    axes.set_yticks(places, labels)
+        y = places + DOTS_APART * ((len(series) - 1) / 2 - number)
+        axes.errorbar(mean, y, xerr=half, capsize=3, label=name, **line_style(number) | {"linestyle": "none"})
     axes.set_ylim(-0.6, len(labels) - 0.4)
-    axes.grid(visible=False, axis="y")
     if len(series) > 1:
         axes.legend(loc="lower left", bbox_to_anchor=(0, 1.06))
-
-
-def ticks_at(axes: Axes, x: Sequence[float], *, log: bool = False) -> None:
-    """Place the ticks of the x axis at the measured values."""
-    if log:
-        axes.set_xscale("log")
-        axes.xaxis.set_minor_locator(NullLocator())
-    axes.set_xticks(sorted(set(x)))
-    axes.xaxis.set_major_formatter("{x:g}")
-
-
-def log_scale(axes: Sequence[Axes], *, low: float, high: float) -> None:
-    """Give panels the same logarithmic y axis."""
-    for one in axes:
-        one.set_yscale("log")
-        one.set_ylim(low, high)
-        one.yaxis.set_major_formatter("{x:g}")
-        one.yaxis.set_minor_formatter(NullFormatter())
-
-
-def legend(axes: Axes, *, place: Place = "best") -> None:
-    """Add a legend for the curves."""
-    axes.legend(loc=place, handlelength=3)

@@ -1,17 +1,18 @@
-"""Shared parts of all figures: colours, the style of a panel, and stacked bars for each device."""
+"""Shared parts of all figures: colours, the style of a panel, means with intervals, and stacked bars."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from math import ceil
 from pathlib import Path
-from typing import Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 import numpy as np
 from matplotlib import rc_context, rcdefaults
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.patches import StepPatch
-from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormatter
+from matplotlib.ticker import LogLocator, MaxNLocator, NullFormatter, NullLocator
+from numpy.typing import ArrayLike
 
 from protocol.arrays import Floats
 from protocol.errors import RunError
@@ -19,14 +20,7 @@ from protocol.host.storage.files import atomic_file
 
 Dash: TypeAlias = Literal["-"] | tuple[float, tuple[float, ...]]
 
-# Colours of Okabe and Ito, which can be distinguished with any colour vision.
-RUN_STYLES: tuple[tuple[str, Dash], ...] = (
-    ("#0072B2", "-"),
-    ("#D55E00", (0, (5, 1.5))),
-    ("#009E73", (0, (5, 1, 1, 1))),
-    ("#CC79A7", (0, (1, 1))),
-)
-# The same without yellow, and some more, for figures with many lines.
+# Colours of Okabe and Ito, which can be distinguished with any colour vision, without yellow, and some more.
 COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00", "#56B4E9", "#333333", "#8B5A2B", "#777777")
 DASHES: tuple[Dash, ...] = ("-", (0, (5, 1.5)), (0, (1, 1)), (0, (5, 1, 1, 1)))
 MARKERS = ("o", "s", "^", "D", "v")  # one more than dashes, so that lines differ without colours, too
@@ -35,6 +29,8 @@ UNDATED = {"pdf": {"CreationDate": None}, "svg": {"Date": None}}
 # An activity has the same colour in all panels.
 COMPUTING, SENDING, RECEIVING, WAITING, SLOT_WAIT = "#0072B2", "#D55E00", "#E69F00", "#DDDDDD", "#F0E442"
 INK, PALE, RED = "#333333", "#777777", "#C00000"
+PLAIN = "{x:g}"
+"""Format of the label of a tick, as in 0.01 or 100."""
 MAX_GAPS = 64
 """Most bars that have gaps between them."""
 
@@ -57,6 +53,11 @@ def grid_shape(num_panels: int) -> tuple[int, int]:
     """Return the rows and columns of the smallest grid for some panels, with at most three columns."""
     num_rows = ceil(num_panels / 3)
     return num_rows, ceil(num_panels / num_rows)
+
+
+def set_headline(figure: Figure, text: str, colour: str = INK) -> None:
+    """Write a title into the upper left corner of a figure."""
+    figure.suptitle(text, x=0.008, ha="left", fontsize=11, color=colour, parse_math=False)
 
 
 def dress(axes: Axes, title: str, x: str, y: str, *, aside: str = "") -> None:
@@ -98,13 +99,61 @@ def log_scale_if_wide(axes: Axes, values: Floats, *, from_zero: bool = True) -> 
     low, high = axes.get_ylim()
     subs = (1.0,) if high > 100 * low else (1.0, 2.0, 3.0, 5.0)
     axes.yaxis.set_major_locator(LogLocator(subs=subs))
-    axes.yaxis.set_major_formatter(FuncFormatter(plain))
+    axes.yaxis.set_major_formatter(PLAIN)
     axes.yaxis.set_minor_formatter(NullFormatter())
 
 
-def plain(value: float, _: int | None) -> str:
-    """Format the label of a tick, as in 0.01 or 100."""
-    return f"{value:g}"
+def ticks_at(axes: Axes, x: Iterable[float], *, log: bool = False) -> None:
+    """Place the ticks of the x axis at the measured values."""
+    if log:
+        axes.set_xscale("log")
+        axes.xaxis.set_minor_locator(NullLocator())
+    axes.set_xticks(sorted(set(x)))
+    axes.xaxis.set_major_formatter(PLAIN)
+
+
+def label_rows(axes: Axes, labels: Sequence[str]) -> Floats:
+    """Label the rows of a panel with horizontal bars, the first on top, and return their places."""
+    places = np.arange(len(labels), dtype=float)[::-1]
+    axes.set_yticks(places, labels)
+    axes.grid(visible=False, axis="y")
+    return places
+
+
+def line_style(number: int, colour: int | None = None) -> dict[str, Any]:
+    """Return the colour, dashes and marker of a numbered line, as keyword arguments of `Axes.plot`.
+
+    colour: the number of another line whose colour it takes.
+    """
+    return {
+        "color": COLOURS[(number if colour is None else colour) % len(COLOURS)],
+        "linestyle": DASHES[number % len(DASHES)],
+        "marker": MARKERS[number % len(MARKERS)],
+    }
+
+
+def draw_means(
+    axes: Axes,
+    x: ArrayLike,
+    mean: ArrayLike,
+    interval: tuple[ArrayLike, ArrayLike],
+    style: Mapping[str, Any],
+    *,
+    bars: bool = False,
+) -> None:
+    """Draw means as a line, and their intervals as a band or as bars; values that are nan are gaps.
+
+    interval: the lower and the upper ends. style: keyword arguments of `Axes.plot`.
+    """
+    [line] = axes.plot(x, mean, **{"linewidth": 1.6, "markersize": 4, "zorder": 3, **style})
+    x, low, high = np.array([x, *interval], dtype=float)
+    known = np.pad(np.isfinite(low) & np.isfinite(high), 1)
+    in_band = known[1:-1] & (known[:-2] | known[2:]) & (not bars)  # a band needs two points in a row
+    if in_band.any():
+        axes.fill_between(x, low, high, color=line.get_color(), alpha=0.18, linewidth=0)
+    if (is_bar := known[1:-1] & ~in_band).any():
+        width = 1.5 * line.get_linewidth()
+        axes.vlines(x[is_bar], low[is_bar], high[is_bar], line.get_color(), alpha=0.5, linewidth=width)
 
 
 def percent(share: float) -> str:

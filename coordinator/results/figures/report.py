@@ -15,29 +15,32 @@ from matplotlib.collections import LineCollection
 from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
-from matplotlib.ticker import FuncFormatter, MaxNLocator
+from matplotlib.ticker import MaxNLocator
 
 from coordinator.results.figures.cost_panels import cost_panels
 from coordinator.results.figures.drawing import (
+    COLOURS,
     COMPUTING,
     INK,
     PALE,
+    PLAIN,
     RECEIVING,
     RED,
-    RUN_STYLES,
     SENDING,
     SLOT_WAIT,
     WAITING,
     Dash,
     default_style,
+    draw_means,
     dress,
     grid_shape,
+    line_style,
     log_scale_if_wide,
     note_aside,
     percent,
-    plain,
     save_whole,
     say,
+    set_headline,
     stack_per_device,
 )
 from coordinator.results.figures.series import (
@@ -106,7 +109,7 @@ def draw_report(runs: Mapping[str, History], *, title: str) -> Figure:
     num_rows, num_columns = grid_shape(len(panels))
     size_in = (PANEL_WIDTH_IN * max(num_columns, 2), PANEL_HEIGHT_IN * num_rows)
     figure = Report(figsize=size_in, dpi=140, layout="constrained")
-    figure.suptitle(f"{title}\n{headline(run)}", x=0.008, ha="left", fontsize=11, color=INK, parse_math=False)
+    set_headline(figure, f"{title}\n{headline(run)}")
     # Each row has its own layout, so that colour bar and legends below do not narrow the curves above.
     for number, row in enumerate(figure.subfigures(num_rows, 1, squeeze=False, hspace=0.03).flat):
         of_row = panels[number * num_columns : (number + 1) * num_columns]
@@ -170,9 +173,9 @@ def draw_score(axes: Axes, runs: Mapping[str, History]) -> None:
     for number, (name, run) in enumerate(runs.items()):
         curves[name + " (mean over devices)" * (has_mean and not run.mean_model)] = progress_of(run, score)
         if run.mean_model:
-            last, colour = over_devices(run, score), RUN_STYLES[number % len(RUN_STYLES)][0]
-            axes.vlines(last.rounds, last.low, last.high, color=colour, alpha=0.4, linewidth=3)
-            axes.plot(last.rounds, last.mean, color=colour, linestyle="none", marker="_", markersize=8)
+            last = over_devices(run, score)
+            style = line_style(number) | {"linestyle": "none", "marker": "_", "markersize": 8}
+            draw_means(axes, last.rounds, last.mean, (last.low, last.high), style, bars=True)
     if any(curve.rounds.size for curve in curves.values()):
         _draw_rounds(axes, curves, runs)
     else:
@@ -241,7 +244,7 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
     area = 45 if len(links) <= 100 else 16
     for share, among, what, face, edge, size in (
         (lost, sent, "lost, either direction", "none", INK, 1.6 * area),
-        (corrupted, on_air, "failed CRC", RUN_STYLES[0][0], "none", 0.6 * area),
+        (corrupted, on_air, "failed CRC", COLOURS[0], "none", 0.6 * area),
     ):
         some = measured & (share > 0)
         if measured.any() and not (analog and share is corrupted):
@@ -264,7 +267,7 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
         )
     axes.set_ylim(bottom_percent, 150)  # first, or matplotlib warns if no link has a loss
     axes.set_yscale("log")
-    axes.yaxis.set_major_formatter(FuncFormatter(plain))
+    axes.yaxis.set_major_formatter(PLAIN)
     # Markers can lie anywhere in the panel: those of a weak radio fill its upper edge.
     axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.15), frameon=False, fontsize=8, labelspacing=0.3)
 
@@ -341,26 +344,10 @@ def _draw_rounds(axes: Axes, curves: Mapping[str, DeviceCurve], runs: Mapping[st
     num_rounds = max(run.num_rounds for run in runs.values())
     pad = max(0.03 * (num_rounds - 1), 0.4)
     for number, (name, curve) in enumerate(curves.items()):
-        colour, dash = RUN_STYLES[number % len(RUN_STYLES)]
-        lone = len(curve.rounds) == 1
         # The band of a single point is a vertical bar; bars of several runs stand side by side.
-        x = curve.rounds - (0.5 * pad * number if lone else 0)
-        axes.plot(
-            x,
-            curve.mean,
-            color=colour,
-            linestyle=dash,
-            linewidth=1.7,
-            marker="o" if len(x) <= MAX_MARKED else None,
-            markersize=5 if lone else 3,
-            label=name,
-            zorder=3 - 0.1 * number,
-        )
-        if lone:
-            axes.vlines(x, curve.low, curve.high, color=colour, alpha=0.4, linewidth=3)
-        else:
-            shade = 0.22 if number == 0 else 0.1
-            axes.fill_between(x, curve.low, curve.high, color=colour, alpha=shade, linewidth=0)
+        x = curve.rounds - (0.5 * pad * number if len(curve.rounds) == 1 else 0)
+        own = {"marker": "o" if len(x) <= MAX_MARKED else None, "label": name, "zorder": 3 - 0.1 * number}
+        draw_means(axes, x, curve.mean, (curve.low, curve.high), line_style(number) | own)
     first = next(iter(runs.values()))
     ends = ((first.died, RED, "x", "device lost"), (first.left_early, AMBER, "v", LEFT))
     for events, colour, marker, label in ends:

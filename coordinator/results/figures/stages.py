@@ -5,7 +5,7 @@ from pathlib import Path
 
 from matplotlib.figure import Figure
 
-from coordinator.results.figures.drawing import PALE, RUN_STYLES, default_style, dress, save_whole
+from coordinator.results.figures.drawing import COLOURS, PALE, default_style, draw_means, dress, save_whole
 from coordinator.results.figures.series import band_note, progress_of
 from coordinator.results.history.history import History
 
@@ -27,10 +27,9 @@ def draw_stages(stages: Mapping[str, History], path: Path) -> None:
         dress(axes, metric, "round", metric, aside=aside)
         before = 0
         for number, (name, run) in enumerate(stages.items()):
-            curve, colour = progress_of(run, metric), RUN_STYLES[number % len(RUN_STYLES)][0]
-            x = before + curve.rounds
-            axes.plot(x, curve.mean, color=colour, marker="o", markersize=3, linewidth=1.7, label=name)
-            axes.fill_between(x, curve.low, curve.high, color=colour, alpha=0.2, linewidth=0)
+            curve = progress_of(run, metric)
+            style = {"color": COLOURS[number % len(COLOURS)], "marker": "o", "label": name}
+            draw_means(axes, before + curve.rounds, curve.mean, (curve.low, curve.high), style)
             if before:
                 axes.axvline(before, color=PALE, linewidth=1)
             before += run.num_rounds

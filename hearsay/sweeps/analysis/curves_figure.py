@@ -14,9 +14,10 @@ from matplotlib.ticker import MaxNLocator
 
 from coordinator.results.figures.drawing import (
     COLOURS,
-    DASHES,
-    MARKERS,
+    PLAIN,
     default_style,
+    draw_means,
+    line_style,
     log_scale_if_wide,
     save_whole,
 )
@@ -74,7 +75,7 @@ def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     axes = _fill(figure, found, width)
     if log_x:
         axes.set_xscale("log")
-        axes.xaxis.set_major_formatter("{x:g}")
+        axes.xaxis.set_major_formatter(PLAIN)
     save_whole(figure, path)
 
 
@@ -149,28 +150,15 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
     earlier = Counter[int]()
     for place, curve in enumerate(found.curves):
         first = found.colours.get(curve.label, place)
-        colour = COLOURS[first % len(COLOURS)]
         number = first + earlier[first]  # curves of one variant differ in dashes and markers
         earlier[first] += 1
-        is_marked = np.isin(curve.x, _marked_places(found, curve))
-        mark_points(axes, curve.x[is_marked], curve.mean[is_marked], colour)
-        axes.plot(
-            curve.x,
-            curve.mean,
-            color=colour,
-            linestyle=DASHES[number % len(DASHES)],
-            linewidth=1.1,
-            marker=MARKERS[number % len(MARKERS)],
-            markersize=3.2,
-            markevery=(0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None,
-            zorder=3,
-            label=_label(found, curve),
+        style = line_style(number, first) | {"linewidth": 1.1, "markersize": 3.2}
+        style["markevery"] = (0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None
+        draw_means(
+            axes, curve.x, curve.mean, (curve.low, curve.high), style | {"label": _label(found, curve)}
         )
-        axes.fill_between(curve.x, curve.low, curve.high, color=colour, alpha=0.18, linewidth=0)
-        has_band = np.pad(np.isfinite(curve.low), 1)
-        alone = has_band[1:-1] & ~has_band[:-2] & ~has_band[2:]  # such a point has no area
-        if alone.any():
-            axes.vlines(curve.x[alone], curve.low[alone], curve.high[alone], colour, alpha=0.5, linewidth=2)
+        is_marked = np.isin(curve.x, _marked_places(found, curve))
+        mark_points(axes, curve.x[is_marked], curve.mean[is_marked], style["color"])
 
 
 def _marked_places(found: Curves, curve: SeedCurve) -> list[float]:

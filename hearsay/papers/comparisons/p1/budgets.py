@@ -16,7 +16,7 @@ from hearsay.papers.comparisons.p1.adaptive import (
     both_arms,
     no_violation,
 )
-from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels, ticks_at
+from hearsay.papers.curves import Curve, draw_curves, dress, panels, ticks_at
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 from protocol.radio.hardware import fleet
@@ -97,7 +97,7 @@ def _show(scales: Sequence[float], measured: Measured) -> Shown:
         draw_curves(panel, [Curve(arm, scales, curve) for arm, curve in curves.items()])
         ticks_at(panel, scales, log=True)
         panel.set_ylim(0, 1)
-        legend(panel, place="lower right")
+        panel.legend(loc="lower right")
     return Shown(
         figure=figure,
         caption="Mean and 95 % interval. Fixed local steps are shown at the better of their two ends: when "

@@ -9,7 +9,7 @@ import numpy as np
 
 import hearsay
 from hearsay.papers.comparison import PILOT_SEEDS, Arm, Comparison, Measured, Pilot, Quantity, Run, Shown
-from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels, ticks_at
+from hearsay.papers.curves import Curve, draw_curves, dress, panels, ticks_at
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 
@@ -64,8 +64,7 @@ def accuracy_at(joules: float, run: Run) -> float | None:
 
 def _show(measured: Measured) -> Shown:
     judged = partial(accuracy_at, JOULES)
-    figure, [axes] = panels(1)
-    figure.set_size_inches(7.2, 4.2)
+    figure, [axes] = panels(1, height=4.2)
     dress(
         axes, "accuracy at equal energy", "J of all devices", "test accuracy", aside="mean and 95 % interval"
     )
@@ -77,7 +76,7 @@ def _show(measured: Measured) -> Shown:
         ],
     )
     ticks_at(axes, SHOWN_JOULES)
-    legend(axes, place="lower right")
+    axes.legend(loc="lower right")
     axes.set_ylim(0, 1)
     columns: dict[str, Quantity] = {
         f"accuracy at {JOULES:g} J": judged,

@@ -16,7 +16,6 @@ from hearsay.papers.comparison import (
     total_j,
 )
 from hearsay.papers.comparisons.p2.loss_threshold import accuracy_and_consensus
-from hearsay.papers.curves import legend
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 
@@ -69,8 +68,8 @@ def analog_over_snr(
 def _show(snrs_db: Sequence[float], measured: Measured) -> Shown:
     arms = {payload: [_name(payload, snr_db) for snr_db in snrs_db] for payload in PAYLOADS}
     figure, [left, right] = accuracy_and_consensus(measured, "mean SNR of every link [dB]", snrs_db, arms)
-    legend(left)
-    legend(right)
+    left.legend()
+    right.legend()
     right.set_yscale("log")
     left.set_ylim(0, 1)
     models, differences = PAYLOADS

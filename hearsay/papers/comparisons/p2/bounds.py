@@ -15,7 +15,7 @@ from hearsay.papers.comparisons.p2.complexity import (
     promised_settings,
     training_of,
 )
-from hearsay.papers.curves import RED, Curve, draw_curves, dress, legend, panels, ticks_at
+from hearsay.papers.curves import RED, Curve, draw_curves, dress, panels, ticks_at
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 from protocol.theory.bounds import analog_bound, gossip_bound
@@ -95,7 +95,7 @@ def _show(shown: Sequence[_Panel], bounds: Mapping[str, float], measured: Measur
         draw_curves(axes, [Curve("measured", x, measured.estimates(arms, mean_gradient))])
         axes.set_ylim(bottom=0)
         ticks_at(axes, x)
-        legend(axes)
+        axes.legend()
         cases = [Case(arm, measured.values(arm, mean_gradient), high=bounds[arm]) for arm in arms]
         verdicts.append(judge(claim, cases))
     columns: dict[str, Quantity] = {

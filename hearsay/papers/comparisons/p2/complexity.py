@@ -13,7 +13,7 @@ from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, 
 from hearsay.papers.comparisons.links import arm_name, equal_weights, with_success
 from hearsay.papers.comparisons.p2.contraction import ring_weights
 from hearsay.papers.comparisons.p2.scaling import SCORE, proportional
-from hearsay.papers.curves import PALE, Curve, Floats, draw_curves, dress, legend, panels
+from hearsay.papers.curves import PALE, Curve, Floats, draw_curves, dress, panels
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 from protocol.theory.constants import Constants, Training
@@ -120,8 +120,7 @@ def _show(successes: Sequence[float], target: float, promised: Sequence[str], me
 
     by_graph = {graph: among([arm_name(graph, p) for p in successes]) for graph in ROUNDS}
     by_success = {p: among([arm_name(graph, p) for graph in ROUNDS]) for p in successes}
-    figure, [axes] = panels(1)
-    figure.set_size_inches(7.2, 4.2)
+    figure, [axes] = panels(1, height=4.2)
     dress(
         axes, "rounds to the target", "1 / delta", f"{DECAY_ROUNDS} + rounds", aside="mean and 95 % interval"
     )
@@ -134,7 +133,7 @@ def _show(successes: Sequence[float], target: float, promised: Sequence[str], me
         ends = (anchor.mean / slowness[slowest], anchor.mean)
         axes.plot((1, slowness[slowest]), ends, color=PALE, linewidth=4, alpha=0.4, label="predicted slope")
     axes.set(xscale="log", yscale="log")
-    legend(axes, place="upper left")
+    axes.legend(loc="upper left")
     columns: dict[str, Quantity] = {
         "1 / delta": lambda run: slowness[run.arm],
         "rounds": partial(_rounds_to, target),

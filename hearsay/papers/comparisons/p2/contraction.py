@@ -24,7 +24,7 @@ from hearsay.papers.comparison import (
     written,
 )
 from hearsay.papers.comparisons.links import P_AXIS, arm_name, equal_weights, with_success
-from hearsay.papers.curves import Curve, Floats, draw_curves, dress, legend, panels, ticks_at
+from hearsay.papers.curves import Curve, Floats, draw_curves, dress, panels, ticks_at
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 from protocol.theory.gossip.contraction import contraction
@@ -75,8 +75,7 @@ def _show(successes: Sequence[float], measured: Measured) -> Shown:
         for p in successes
     }
     predicted = {(graph, p): contraction(weights[graph], p) for graph, p in ratios}
-    figure, [axes] = panels(1)
-    figure.set_size_inches(7.2, 4.2)
+    figure, [axes] = panels(1, height=4.2)
     dress(axes, "squared distance from consensus after one exchange", P_AXIS, "remaining share")
     draw_curves(
         axes,
@@ -91,7 +90,7 @@ def _show(successes: Sequence[float], measured: Measured) -> Shown:
         axes.plot(fine, rho, color=f"C{number}", linewidth=4, alpha=0.25, label=f"rho(p), {graph}", zorder=1)
     ticks_at(axes, successes)
     axes.set_ylim(-0.02, 1.02)
-    legend(axes, place="lower left")
+    axes.legend(loc="lower left")
     lossy = [p for p in successes if p < 1]
     return Shown(
         figure=figure,

@@ -19,7 +19,7 @@ from hearsay.papers.comparison import (
     packet_success,
 )
 from hearsay.papers.comparisons.links import P_AXIS, arm_name, with_success
-from hearsay.papers.curves import INK, Curve, draw_curves, dress, legend, mark, panels, ticks_at
+from hearsay.papers.curves import INK, Curve, draw_curves, dress, mark, panels, ticks_at
 from hearsay.papers.verdicts import Case, Verdict, judge
 from hearsay.settings import Settings
 
@@ -67,8 +67,8 @@ def loss_threshold(
 def _show_threshold(lines: Sequence[str], successes: Sequence[float], measured: Measured) -> Shown:
     arms = {line: [arm_name(line, p) for p in successes] for line in lines}
     figure, [left, right] = accuracy_and_consensus(measured, P_AXIS, successes, arms)
-    legend(left, place="lower left")
-    legend(right, place="upper right")
+    left.legend(loc="lower left")
+    right.legend(loc="upper right")
     thresholds = {line: _threshold(measured, line, successes) for line in lines}
     left.set_ylim(0, 1.08)  # space for the threshold's label above the curves
     for found in {at for at in thresholds.values() if at is not None}:

@@ -8,7 +8,7 @@ from pathlib import Path
 import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, accuracy, total_j
 from hearsay.papers.comparisons.links import equal_weights
-from hearsay.papers.curves import RED, Curve, draw_curves, dress, legend, mark, panels, ticks_at
+from hearsay.papers.curves import RED, Curve, draw_curves, dress, mark, panels, ticks_at
 from hearsay.papers.verdicts import Case, Verdict, judge
 from protocol.radio.hardware import fleet
 from protocol.theory.gossip.contraction import contraction
@@ -61,7 +61,7 @@ def _show(
     for axes in (left, right):
         ticks_at(axes, local_steps, log=True)
         axes.set_ylim(0, 1)
-        legend(axes, place="lower right")
+        axes.legend(loc="lower right")
     split = _best(base, measured, local_steps)
     if split is not None:
         mark(left, split.num_local_steps, f"tau* = {split.num_local_steps} at {labels['bound']}", colour=RED)

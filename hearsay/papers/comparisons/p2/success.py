@@ -20,7 +20,7 @@ from hearsay.papers.comparisons.p2.complexity import (
     promised_settings,
     training_of,
 )
-from hearsay.papers.curves import RED, Curve, draw_curves, dress, legend, mark, panels
+from hearsay.papers.curves import RED, Curve, draw_curves, dress, mark, panels
 from hearsay.papers.verdicts import Case, judge
 from protocol.theory.gossip.minimum import minimum_success
 
@@ -61,7 +61,7 @@ def _show(successes: Sequence[float], p_min: float, measured: Measured) -> Shown
     axes.plot((p_min, 1), (EPS, EPS), color=RED, label="guaranteed")
     axes.set_ylim(0, 1.15 * axes.get_ylim()[1])  # space for the label of p_min
     mark(axes, p_min, f"p_min = {p_min:g}", colour=RED)
-    legend(axes, place="center right")
+    axes.legend(loc="center right")
     columns = {
         "p measured": packet_success,
         "squared gradient norm": mean_gradient,

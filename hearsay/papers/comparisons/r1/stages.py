@@ -32,7 +32,7 @@ from hearsay.papers.comparisons.r1.arms import (
     Difficulty,
     stage_arms,
 )
-from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels
+from hearsay.papers.curves import Curve, draw_curves, dress, panels
 from hearsay.papers.verdicts import LEAST_GAIN, Case, Verdict, judge
 from hearsay.settings import Settings
 
@@ -160,7 +160,7 @@ def _draw_course(axes: Axes, measured: Measured, metric: str) -> None:
                 values.setdefault(round_, []).append(value)
         curves.append(Curve(f"after {start}", list(values), list(map(hearsay.estimate, values.values()))))
     draw_curves(axes, curves)
-    legend(axes, place="lower right")
+    axes.legend(loc="lower right")
 
 
 def _length(run: Run) -> float | None:

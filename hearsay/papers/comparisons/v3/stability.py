@@ -10,7 +10,7 @@ import numpy as np
 import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, packet_success
 from hearsay.papers.comparisons.links import snr_db_for
-from hearsay.papers.curves import Floats, dress, legend, panels
+from hearsay.papers.curves import Floats, dress, panels
 from hearsay.papers.verdicts import judge_count
 from hearsay.settings import Settings
 
@@ -80,7 +80,7 @@ def _show(lossy: Sequence[str], measured: Measured) -> Shown:
             for run in list(measured.of(arm).values())[:1]:
                 lines = axes.plot(_losses(run), color=f"C{number}", linewidth=1)
                 lines[0].set_label(arm)
-    legend(left)
+    left.legend()
     columns: dict[str, Quantity] = {
         "packets arrived": packet_success,
         "spikes": lambda run: _spikes(run).number,
