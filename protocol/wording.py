@@ -8,6 +8,7 @@ MARK = "†"
 """Follows a mean that includes a run with a fault."""
 APART = "devices did not learn together"
 APART_NOTE = f"{MARK} includes runs whose {APART}"
+_PREFIXES = {4: "T", 3: "G", 2: "M", 1: "k", 0: "", -1: "m", -2: "µ", -3: "n", -4: "p"}
 
 
 def count(number: int, noun: str) -> str:
@@ -25,6 +26,12 @@ def first_few(items: Iterable[object], at_most: int = 8, separator: str = ", ") 
 def name_devices(devices: Collection[object], noun: str = "device") -> str:
     """Return "device 1" or "devices 1, 2", or the same with another noun. A long list is shortened."""
     return f"{noun}{'s' * (len(devices) > 1)} {first_few(devices)}"
+
+
+def with_prefix(value: float, unit: str, form: str = ".3g") -> str:
+    """Write a quantity with the SI prefix that leaves one to three digits before the point."""
+    power = next((power for power in _PREFIXES if abs(value) >= 1000.0**power), 0)
+    return f"{value / 1000.0**power:{form}} {_PREFIXES[power]}{unit}"
 
 
 def duration(seconds: float) -> str:

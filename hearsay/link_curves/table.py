@@ -1,17 +1,15 @@
 """Tables of `hearsay link`: one link in full, or a sweep with a row for each point."""
 
-from math import floor, log10
-
 from rich.table import Table
 
 from coordinator.results.summary.table_parts import or_dash
 from hearsay.link_curves.options import SETTINGS
 from hearsay.link_curves.point import LinkPoint
 from hearsay.link_curves.sweep import CurvePoints, Sweep, headline
+from protocol.wording import with_prefix
 
 _DASH = "-"
 _SHARES = {"bit-error rate": "ber", "packet loss": "per", "packet loss after ARQ": "per_after_arq"}
-_PREFIXES = {-4: "p", -3: "n", -2: "µ", -1: "m", 0: "", 1: "k", 2: "M", 3: "G"}
 
 
 def link_table(point: LinkPoint) -> Table:
@@ -79,7 +77,4 @@ def _with_unit(value: float | None, unit: str) -> str:
     """Format a number with its unit and the prefix that leaves one to three digits before the point."""
     if value is None:
         return _DASH
-    if not unit or value == 0:
-        return f"{value:.4g} {unit}".rstrip()
-    power = min(max(floor(log10(value) / 3), -4), 3)
-    return f"{value / 1000**power:.4g} {_PREFIXES[power]}{unit}"
+    return with_prefix(value, unit, ".4g") if unit else f"{value:.4g}"

@@ -1,5 +1,6 @@
 """The tables of `hearsay plan`."""
 
+from itertools import zip_longest
 from math import isfinite, isnan
 
 from rich.console import RenderableType
@@ -7,14 +8,19 @@ from rich.table import Table
 from rich.text import Text
 
 from coordinator.results.summary.data_lines import data_lines
-from coordinator.results.summary.table_parts import add_columns_, add_groups_, or_dash
+from coordinator.results.summary.table_parts import add_groups_, or_dash
 from hearsay.planning.answer import mean_round_air_s
 from hearsay.planning.plan_fields import PlanFields
-from hearsay.planning.profile_costs import profiles_table
-from hearsay.planning.tables import MAX_DEVICES, aggregation_parts, left_out, theory_parts, work_table
+from hearsay.planning.tables import (
+    MAX_ROWS,
+    aggregation_parts,
+    column_table,
+    label_table,
+    profiles_table,
+    theory_parts,
+    work_table,
+)
 from protocol.data.epsilon_caveats import MARK
-
-MAX_LINKS = 40
 
 
 def plan_tables(plan: PlanFields) -> list[RenderableType]:
@@ -99,9 +105,7 @@ def _overview_table(plan: PlanFields, totals: dict[str, str]) -> Table:
         frames["bytes sent per device and round"] = f"{plan.update_bytes_sent:,}"
     if plan.secure_sum_bytes:
         frames = {"bytes per round, all devices": f"{plan.secure_sum_bytes:,}"}
-    table = Table(title=plan.name, title_justify="left", show_header=False, min_width=60)
-    table.add_column("", overflow="fold")
-    table.add_column("", justify="right", overflow="fold")
+    table = label_table(plan.name)
     groups = {"predicted totals": totals, "training": training, "network": network}
     if plan.has_radio:
         groups["radio"] = frames | _radio_rows(plan)
@@ -129,21 +133,18 @@ def _radio_rows(plan: PlanFields) -> dict[str, str]:
 
 
 def _samples_table(plan: PlanFields) -> Table:
-    more_devices = "\n".join(left_out(plan.clients or plan.devices, MAX_DEVICES)) or None
-    samples = Table(title="training samples per class", title_justify="left", caption=more_devices)
-    samples.add_column("client" if plan.clients else "device", justify="right")
-    for label in range(max(map(len, plan.samples_per_class), default=0)):
-        samples.add_column(str(label), justify="right")
-    samples.add_column("all", justify="right")
-    for device, counts in enumerate(plan.samples_per_class[:MAX_DEVICES]):
-        samples.add_row(str(device), *(str(n) if n else "·" for n in counts), str(sum(counts)))
-    return samples
+    shown = plan.samples_per_class[:MAX_ROWS]
+    classes = enumerate(zip_longest(*shown))
+    columns = {
+        "client" if plan.clients else "device": [str(number) for number in range(len(shown))],
+        **{str(label): [str(n or "·") for n in counts] for label, counts in classes},
+        "all": [str(sum(counts)) for counts in shown],
+    }
+    return column_table("training samples per class", columns, num_rows=plan.clients or plan.devices)
 
 
 def _links_table(plan: PlanFields) -> Table:
-    more = "\n".join(left_out(len(plan.links), MAX_LINKS)) or None
-    table = Table(title="links", title_justify="left", caption=more)
-    shown = plan.links[:MAX_LINKS]
+    shown = plan.links[:MAX_ROWS]
     weights = (link.directed_weights or (link.weight, link.weight) for link in shown)
     columns = {
         "link": [f"{link.devices[0]} - {link.devices[1]}" for link in shown],
@@ -160,14 +161,11 @@ def _links_table(plan: PlanFields) -> Table:
             columns[f"mean SINR (dB){at}"] = [_both_ends(link.mean_sinr_db, ".1f") for link in shown]
         loss = "uplink packet loss" if plan.has_lossless_downlink else "packet loss"
         columns[f"{loss}{at}"] = [_both_ends(link.packet_loss, ".2%") for link in shown]
-    add_columns_(table, columns)
-    return table
+    return column_table("links", columns, num_rows=len(plan.links))
 
 
 def _hardware_table(plan: PlanFields) -> Table:
-    more = "\n".join(left_out(len(plan.hardware), MAX_DEVICES)) or None
-    table = Table(title="simulated hardware", title_justify="left", caption=more)
-    shown = plan.hardware[:MAX_DEVICES]
+    shown = plan.hardware[:MAX_ROWS]
     columns = {
         "device": [str(number) for number in range(len(shown))],
         "CPU (Hz)": [f"{device.cpu_hz:.4g}" for device in shown],
@@ -177,8 +175,7 @@ def _hardware_table(plan: PlanFields) -> Table:
         "energy\nbudget (J)": [_limit(device.budget_j) for device in shown],
         "time\nbudget (s)": [_limit(device.budget_air_s) for device in shown],
     }
-    add_columns_(table, columns)
-    return table
+    return column_table("simulated hardware", columns, num_rows=len(plan.hardware))
 
 
 def _device_weights(plan: PlanFields) -> str:

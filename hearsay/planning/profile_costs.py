@@ -1,13 +1,8 @@
-"""What a run costs over each radio profile, as data and as a table."""
+"""What a run costs over each radio profile."""
 
-from itertools import starmap
 from math import floor, inf
 
-from rich.table import Table
-from rich.text import Text
-
 from coordinator.results.models import Frozen, FrozenWithInf
-from coordinator.results.summary.table_parts import left_table, or_dash
 from hearsay.planning.work import PlannedRun
 from protocol.experiment.experiment import Experiment
 from protocol.radio.hardware import fleet
@@ -68,34 +63,3 @@ class ComparedProfiles(Frozen):
 
     battery_wh: float
     costs: tuple[ProfileCosts, ...]
-
-
-def profiles_table(compared: ComparedProfiles) -> Table:
-    """Return a table with a row for each profile."""
-    notes = [
-        "each row is this plan with --set radio.profile=NAME, including computation and duty cycle",
-        *(f"{one.name}: {one.refused}" for one in compared.costs if one.refused),
-    ]
-    table = left_table(
-        title="cost of one round by radio profile",
-        caption=Text("\n".join(notes)),
-    )
-    table.add_column("profile", overflow="fold")
-    for name in (
-        "simulated\ntime (s)",
-        "energy, all\ndevices (J)",
-        "energy, max.\nper device (J)",
-        f"rounds per\n{compared.battery_wh:g} Wh",
-        "packet\nloss",
-    ):
-        table.add_column(name, justify="right")
-    for one in compared.costs:
-        figures = (
-            (one.round_air_s, ".4g"),
-            (one.round_j, ".4g"),
-            (one.device_round_j, ".4g"),
-            (one.rounds_per_battery, ",.0f"),
-            (one.packet_loss_mean, ".1%"),
-        )
-        table.add_row(Text(one.name), *starmap(or_dash, figures))
-    return table

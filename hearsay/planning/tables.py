@@ -1,22 +1,25 @@
-"""Tables of a plan: work of the devices, aggregation, and convergence theory."""
+"""Tables of a plan: work of the devices, aggregation, radio profiles, and convergence theory."""
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import inf
 
 from rich.console import RenderableType
-from rich.table import Table
+from rich.table import Column, Table
 from rich.text import Text
 from rich.tree import Tree as Branch
 
-from coordinator.results.summary.table_parts import add_columns_, left_table, or_dash, with_values
+from coordinator.results.summary.table_parts import add_columns_, left_table, or_dash
 from hearsay.planning.aggregation import PlannedAggregation
 from hearsay.planning.convergence.digital_or_analog import DigitalOrAnalog
 from hearsay.planning.convergence.findings import LeastSuccess, PlannedBounds
 from hearsay.planning.convergence.theory import PlannedTheory
+from hearsay.planning.profile_costs import ComparedProfiles
 from hearsay.planning.work import LIMITS, PlannedRun, Suggestion
-from protocol.wording import first_few
+from protocol.wording import first_few, with_prefix
 
-MAX_DEVICES = 40
+MAX_ROWS = 40
+"""Most devices or links in a table."""
 MAX_PADDED_COLUMNS = 7
 """A table of work with more columns fits 80 characters only without padding."""
 NO_FORECAST = "use the bounds to rank settings; they do not predict the loss"
@@ -33,12 +36,32 @@ _CONSTANTS = (
 )
 
 
+def column_table(
+    title: str, columns: Mapping[str, Sequence[str]], notes: Iterable[str] = (), *, num_rows: int = 0
+) -> Table:
+    """Return a table of the columns that have values; num_rows: how many it would have without MAX_ROWS."""
+    more = [f"… {num_rows - MAX_ROWS:,} more (--json has all)"] if num_rows > MAX_ROWS else []
+    table = left_table(
+        title=Text(title, "table.title"), caption=Text("\n".join([*more, *notes]), "table.caption")
+    )
+    add_columns_(table, columns, left=("scheme", "profile"))
+    return table
+
+
+def label_table(title: str, caption: str | None = None) -> Table:
+    """Return an empty table for labels and their values."""
+    columns = Column(overflow="fold"), Column(justify="right", overflow="fold")
+    return left_table(
+        *columns, title=Text(title, "table.title"), caption=caption, show_header=False, min_width=60
+    )
+
+
 def work_table(run: PlannedRun, *, has_costs: bool) -> Table:
     """Return a table with the work of each device, and the share of its budgets that this takes.
 
     Columns that are empty for all devices are left out. has_costs: whether time and energy are simulated.
     """
-    shown = run.devices[:MAX_DEVICES]
+    shown = run.devices[:MAX_ROWS]
     first = [str(work.local_steps_first) for work in shown]
     if all(work.local_steps_first == work.local_steps_mean == work.local_steps_last for work in shown):
         steps = {"local steps\nper round": first}
@@ -58,19 +81,13 @@ def work_table(run: PlannedRun, *, has_costs: bool) -> Table:
     if has_costs:
         columns["energy\n(J)"] = [f"{work.joules:.3g}{_share(work.joules_share)}" for work in shown]
         columns["simulated\ntime (s)"] = [f"{work.air_s:.3g}{_share(work.air_s_share)}" for work in shown]
-    is_wide = len(with_values(columns)) > MAX_PADDED_COLUMNS
-    table = left_table(
-        title="local steps and costs per device" if has_costs else "local steps per device",
-        caption="\n".join(_work_captions(run)) or None,
-        min_width=60,
-        padding=0 if is_wide else (0, 1),
-    )
-    add_columns_(table, columns)
+    title = "local steps and costs per device" if has_costs else "local steps per device"
+    table = column_table(title, columns, _work_captions(run), num_rows=len(run.devices))
+    table.min_width, table.padding = 60, 0 if len(table.columns) > MAX_PADDED_COLUMNS else (0, 1)
     return table
 
 
 def _work_captions(run: PlannedRun) -> Iterator[str]:
-    yield from left_out(len(run.devices), MAX_DEVICES)
     if any(work.joules_share is not None or work.air_s_share is not None for work in run.devices):
         yield "in brackets: share of the device's budget"
     if run.bottleneck is not None:
@@ -87,9 +104,20 @@ def _work_captions(run: PlannedRun) -> Iterator[str]:
             yield f"device {device} leaves after {work.rounds} rounds: its {budget} budget is spent"
 
 
-def left_out(number: int, most: int) -> list[str]:
-    """Return a caption with the number of omitted rows; empty if a table of `most` rows holds all."""
-    return [f"… {number - most:,} more (--json has all)"] if number > most else []
+def profiles_table(compared: ComparedProfiles) -> Table:
+    """Return a table with a row for each profile."""
+    costs = compared.costs
+    columns = {
+        "profile": [one.name for one in costs],
+        "simulated\ntime (s)": [or_dash(one.round_air_s, ".4g") for one in costs],
+        "energy, all\ndevices (J)": [or_dash(one.round_j, ".4g") for one in costs],
+        "energy, max.\nper device (J)": [or_dash(one.device_round_j, ".4g") for one in costs],
+        f"rounds per\n{compared.battery_wh:g} Wh": [or_dash(one.rounds_per_battery, ",.0f") for one in costs],
+        "packet\nloss": [or_dash(one.packet_loss_mean, ".1%") for one in costs],
+    }
+    note = "each row is this plan with --set radio.profile=NAME, including computation and duty cycle"
+    refusals = (f"{one.name}: {one.refused}" for one in costs if one.refused)
+    return column_table("cost of one round by radio profile", columns, [note, *refusals])
 
 
 def aggregation_parts(aggregation: PlannedAggregation, *, has_costs: bool) -> list[RenderableType]:
@@ -106,38 +134,28 @@ def aggregation_parts(aggregation: PlannedAggregation, *, has_costs: bool) -> li
 
 
 def _alternatives_table(aggregation: PlannedAggregation) -> Table:
-    table = left_table(
-        title=Text(f"cost of one aggregation by scheme ({aggregation.reason})", "table.title"),
-        caption="energy of all devices, excluding computation; time starts when all are ready",
-    )
-    table.add_column("scheme")
-    for name in (
-        "send\n(J)",
-        "receive\n(J)",
-        "idle\n(J)",
-        "total\n(J)",
-        "simulated\ntime (s)",
-        "exact\nmean",
-    ):
-        table.add_column(name, justify="right")
+    schemes = aggregation.alternatives
     mean = "yes" if aggregation.precision == "float32" else f"to {aggregation.precision}"
-    for one in aggregation.alternatives:
-        exact = mean if one.exact else "no"
-        joules = (one.tx_joules, one.rx_joules, one.idle_joules, one.joules)
-        table.add_row(one.name, *(f"{joule:.3g}" for joule in joules), f"{one.air_s:.3g}", exact)
+    columns = {
+        "scheme": [one.name for one in schemes],
+        "send\n(J)": [f"{one.tx_joules:.3g}" for one in schemes],
+        "receive\n(J)": [f"{one.rx_joules:.3g}" for one in schemes],
+        "idle\n(J)": [f"{one.idle_joules:.3g}" for one in schemes],
+        "total\n(J)": [f"{one.joules:.3g}" for one in schemes],
+        "simulated\ntime (s)": [f"{one.air_s:.3g}" for one in schemes],
+        "exact\nmean": [mean if one.exact else "no" for one in schemes],
+    }
+    note = "energy of all devices, excluding computation; time starts when all are ready"
+    table = column_table(f"cost of one aggregation by scheme ({aggregation.reason})", columns, [note])
     if aggregation.backhaul_joules:
         table.add_row("of which between edge servers", "", "", "", f"{aggregation.backhaul_joules:.3g}")
     return table
 
 
 def _tree(aggregation: PlannedAggregation, *, has_costs: bool) -> Branch:
-    up = {
-        hop.sender: hop.joules for hop in aggregation.hops if _is_up(aggregation, hop.sender, hop.receivers)
-    }
-    down: dict[int, float] = {}
+    up, down = defaultdict[int, float](float), defaultdict[int, float](float)
     for hop in aggregation.hops:
-        if not _is_up(aggregation, hop.sender, hop.receivers):
-            down[hop.sender] = down.get(hop.sender, 0.0) + hop.joules
+        (up if hop.receivers == (aggregation.parents[hop.sender],) else down)[hop.sender] += hop.joules
     children: dict[int, list[int]] = {}
     for device, parent in enumerate(aggregation.parents):
         children.setdefault(parent, []).append(device)
@@ -145,9 +163,9 @@ def _tree(aggregation: PlannedAggregation, *, has_costs: bool) -> Branch:
     def label(device: int) -> str:
         parts = [f"device {device}"]
         if has_costs and device in up:
-            parts.append(f"up {_si(up[device], 'J')}")
+            parts.append(f"up {with_prefix(up[device], 'J')}")
         if has_costs and device in down:
-            parts.append(f"down {_si(down[device], 'J')}")
+            parts.append(f"down {with_prefix(down[device], 'J')}")
         return ", ".join(parts)
 
     [root] = children[-1]
@@ -159,33 +177,23 @@ def _tree(aggregation: PlannedAggregation, *, has_costs: bool) -> Branch:
     return branch
 
 
-def _is_up(aggregation: PlannedAggregation, sender: int, receivers: tuple[int, ...]) -> bool:
-    return receivers == (aggregation.parents[sender],)
-
-
 def _ring(aggregation: PlannedAggregation, *, has_costs: bool) -> str:
     if aggregation.kind != "ring":
         return ""
     if not has_costs:
         return f"ring: {' -> '.join(map(str, (*aggregation.order, aggregation.order[0])))}"
-    hops = [f"{hop.sender} -{_si(hop.joules, 'J')}-> " for hop in aggregation.hops]
+    hops = [f"{hop.sender} -{with_prefix(hop.joules, 'J')}-> " for hop in aggregation.hops]
     return f"ring ({_total(aggregation)}): {''.join(hops)}{aggregation.order[0]}"
 
 
 def _total(aggregation: PlannedAggregation) -> str:
-    return f"{_si(aggregation.joules, 'J')}, {_si(aggregation.air_s, 's')}"
+    return f"{with_prefix(aggregation.joules, 'J')}, {with_prefix(aggregation.air_s, 's')}"
 
 
 def theory_parts(theory: PlannedTheory, *, has_radio: bool) -> list[RenderableType]:
     """Return the table of the convergence bounds, and a line on the results that are missing."""
     source = f", constants from {theory.constants.source}" if theory.bounds else ""
-    table = left_table(
-        title=Text(f"convergence theory{source}", "table.title"),
-        show_header=False,
-        caption=NO_FORECAST if theory.bounds else None,
-    )
-    table.add_column("", overflow="fold")
-    table.add_column("", justify="right", overflow="fold")
+    table = label_table(f"convergence theory{source}", NO_FORECAST if theory.bounds else None)
     agreement, known = theory.agreement, theory.constants
     if agreement is not None:
         table.add_row("contraction per gossip step, rho", f"{agreement.contraction:.4f}")
@@ -226,13 +234,15 @@ def _bounds(bounds: PlannedBounds) -> Iterator[tuple[str, str]]:
         yield "gossip steps needed over these links", f"{bounds.least_success.num_gossip_steps}"
     if bounds.complexity is not None:
         found = bounds.complexity
+        bits = with_prefix(found.bits, "bit")
         yield (
             "communication complexity of gossip",
-            f"{found.rounds:,} rounds, {_si(found.bits, 'bit')}, with eta = {found.learning_rate:.3g}",
+            f"{found.rounds:,} rounds, {bits}, with eta = {found.learning_rate:.3g}",
         )
     for split in bounds.splits:
+        budget = with_prefix(split.budget, "J" if split.resource == "joules" else "s")
         yield (
-            f"best split of {_si(split.budget, 'J' if split.resource == 'joules' else 's')} with gossip",
+            f"best split of {budget} with gossip",
             f"tau* = {split.local_steps}, {split.gossip_steps} gossip step(s), {split.rounds:,} rounds",
         )
     if bounds.splits:
@@ -283,14 +293,3 @@ def _suggested(one: Suggestion) -> str:
 
 def _share(share: float | None) -> str:
     return "" if share is None else f" ({share:.0%})"
-
-
-def _si(value: float, unit: str) -> str:
-    """Write a quantity with an SI prefix, so that one to three digits stand before the point."""
-    for factor, prefix in _PREFIXES:
-        if abs(value) >= factor:
-            return f"{value / factor:.3g} {prefix}{unit}"
-    return f"0 {unit}" if not value else f"{value:.3g} {unit}"
-
-
-_PREFIXES = ((1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k"), (1.0, ""), (1e-3, "m"), (1e-6, "u"))

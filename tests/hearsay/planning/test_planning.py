@@ -505,7 +505,7 @@ def test_cases_without_bounds(planned):
 
 def test_tables(planned):
     text = shown(planned(*LOSSLESS, "aggregation.kind=tree", "aggregation.chunks=1"))
-    hop = f"{(TX_W + RX_W) * TREE_FRAME_AIR_S * 1e6:.3g} uJ"
+    hop = f"{(TX_W + RX_W) * TREE_FRAME_AIR_S * 1e6:.3g} µJ"
     assert f"up {hop}" in text
     assert "tree (" in text
     assert "(aggregation.kind = tree)" in text
