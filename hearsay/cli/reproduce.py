@@ -60,7 +60,7 @@ def reproduce(
         from hearsay.papers.page.folder import Mark, page_folder
         from hearsay.papers.page.page import Call, write_page
         from hearsay.papers.page.table import print_page
-        from hearsay.papers.papers import find_paper
+        from hearsay.papers.reproduce import find_paper
         from hearsay.papers.reproduce import reproduce as reproduce_all
         from hearsay.sweeps.sweep import parse_jobs
         from hearsay.terminal.console import open_console

@@ -8,10 +8,16 @@ from warnings import catch_warnings
 
 import hearsay
 from hearsay.papers.comparison import Comparison, Measured, Run, Shown, Table
+from hearsay.papers.comparisons.p1.paper import PAPER as P1
+from hearsay.papers.comparisons.p2.paper import PAPER as P2
+from hearsay.papers.comparisons.r1.paper import PAPER as R1
+from hearsay.papers.comparisons.v3.paper import PAPER as V3
 from hearsay.papers.curves import page_style
+from hearsay.papers.paper import Paper
 from hearsay.papers.pilot import pilot_of, pilot_table, tuned
 from protocol.wording import APART_NOTE
 
+PAPERS = {"p1": P1, "p2": P2, "v3": V3, "r1": R1}
 RUNS, PILOT_RUNS = "points", "pilot"
 
 
@@ -44,6 +50,13 @@ class Reproduced:
     num_before: int
     """Number of these that an earlier call finished."""
     wall_s: float
+
+
+def find_paper(name: str) -> Paper:
+    """Return a paper by its short name; raises BadInput."""
+    if name not in PAPERS:
+        raise hearsay.BadInput(f"reproduce {name}: no such paper; expected one of {', '.join(PAPERS)}")
+    return PAPERS[name]
 
 
 def reproduce(

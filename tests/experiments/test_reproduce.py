@@ -17,9 +17,8 @@ from hearsay.papers.comparisons.p2.paper import QUADRATIC, REGRESSION
 from hearsay.papers.comparisons.p2.success import target_over_success
 from hearsay.papers.page.folder import Mark, page_folder
 from hearsay.papers.page.page import Call, write_page
-from hearsay.papers.papers import PAPERS, find_paper
 from hearsay.papers.pilot import pilot_of
-from hearsay.papers.reproduce import Reproduced, Section
+from hearsay.papers.reproduce import PAPERS, Reproduced, Section, find_paper
 from hearsay.papers.verdicts import Verdict
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load

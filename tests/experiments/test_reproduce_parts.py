@@ -17,7 +17,7 @@ from hearsay.papers.comparisons.p2.paper import QUADRATIC
 from hearsay.papers.comparisons.p2.scaling import proportional
 from hearsay.papers.comparisons.r1 import zero
 from hearsay.papers.comparisons.v3 import architecture, cache
-from hearsay.papers.papers import PAPERS
+from hearsay.papers.reproduce import PAPERS
 from hearsay.papers.verdicts import judge
 from node.learning.model.flat_model import initialise_
 from node.learning.model.flops import count_flops

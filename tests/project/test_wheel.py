@@ -18,7 +18,7 @@ BUNDLED = """\
 import experiments.mine
 from hearsay.doctor.doctor import QUICKSTART
 from hearsay.scaffold.examples import examples
-from hearsay.papers.papers import PAPERS
+from hearsay.papers.reproduce import PAPERS
 
 files = [one.file for paper in PAPERS.values() for one in paper.quick()]
 print(QUICKSTART, *examples().values(), *files, sep="\\n")

@@ -6,7 +6,7 @@ Rounds count from 1, as in the live view. Times are wall-clock times unless they
 from collections.abc import Callable, Mapping
 from functools import partial
 from io import BytesIO
-from math import floor, log10
+from math import floor, fsum, log10
 from pathlib import Path
 
 import numpy as np
@@ -17,7 +17,6 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
-from coordinator.results.figures.cost_panels import cost_panels
 from coordinator.results.figures.drawing import (
     COLOURS,
     COMPUTING,
@@ -52,6 +51,7 @@ from coordinator.results.figures.series import (
     over_devices,
     progress_of,
 )
+from coordinator.results.history.energy_totals import by_device, by_link, has_extra_costs
 from coordinator.results.history.graph_layout import graph_layout
 from coordinator.results.history.history import History
 from coordinator.results.history.thinning import DeviceCurve
@@ -71,6 +71,21 @@ STAGE_COLOURS = {
     "pacing": SLOT_WAIT,
     "checkpoint": "#009E73",
 }
+TIME_COLOURS = {
+    "computing": COMPUTING,
+    "slot wait": SLOT_WAIT,
+    "sending": SENDING,
+    "receiving, waiting": WAITING,
+    "waiting": WAITING,
+    "policy": PALE,
+}
+ENERGY_COLOURS = {
+    "computing": COMPUTING,
+    "sending": SENDING,
+    "receiving": RECEIVING,
+    "idling": WAITING,
+    "policy": PALE,
+}
 # A higher SNR is darker, and the lightest colour is still visible on white.
 SNR_COLOURS = LinearSegmentedColormap.from_list("snr", ("#F2B84B", "#4FA69B", "#1B3A6B"))
 LOSS_STYLES: tuple[tuple[float, Dash, str], ...] = (
@@ -84,6 +99,7 @@ PANEL_WIDTH_IN = 14 / 3
 PANEL_HEIGHT_IN = 4.2
 MAX_MARKED = 20
 MAX_LABELLED = 128
+MAX_NAMED_LINKS = 32
 
 
 class Report(Figure):
@@ -337,6 +353,66 @@ def draw_stages(axes: Axes, run: History) -> None:
     if run.started.clock != "paced":
         layers["wait"] = layers["wait"] + layers.pop("pacing")
     stack_per_device(axes, layers, STAGE_COLOURS)
+
+
+def cost_panels(run: History) -> dict[Callable[..., None], bool]:
+    """Return the functions that draw simulated costs, each with whether the run has that cost."""
+    keeps_time = run.started.clock != "wall"
+    return {
+        draw_simulated_time: keeps_time and any(device.air_s for device in run.devices),
+        draw_energy: keeps_time and any(joules.total for joules in by_device(run.devices)),
+        draw_energy_per_link: keeps_time and any(by_link(run.devices).values()),
+    }
+
+
+def draw_simulated_time(axes: Axes, run: History) -> None:
+    """Draw how each device spent its simulated time: computing, sending, waiting for slots and for others."""
+    dress(axes, "simulated time", "device", "simulated time [s]", aside="whole run")
+    clocks = np.array([device.air_s for device in run.devices])
+    spent = {
+        "computing": np.array([device.compute_air_s for device in run.devices]),
+        "slot wait": np.array([device.slot_wait_air_s for device in run.devices]),
+        "sending": np.array([fsum(k.tx_air_s for k in device.links.values()) for device in run.devices]),
+    }
+    if has_extra_costs(run.devices):
+        spent["policy"] = np.array([device.extra_air_s for device in run.devices])
+    busy = sum(spent.values(), np.zeros(run.num_devices))
+    # A device that sends on several links at once can be busy for longer than its clock has run.
+    spent["waiting" if run.started.radio == "ideal" else "receiving, waiting"] = np.maximum(clocks - busy, 0)
+    stack_per_device(axes, spent, TIME_COLOURS)
+
+
+def draw_energy(axes: Axes, run: History) -> None:
+    """Draw the energy of each device by use."""
+    dress(axes, "energy", "device", "energy [J]", aside="whole run")
+    joules = by_device(run.devices)
+    layers: dict[str, Floats] = {
+        "computing": np.array([j.compute for j in joules]),
+        "sending": np.array([j.tx for j in joules]),
+        "receiving": np.array([j.rx for j in joules]),
+        "idling": np.array([j.idle for j in joules]),
+    }
+    if has_extra_costs(run.devices):
+        layers["policy"] = np.array([j.extra for j in joules])
+    total = sum(j.total for j in joules)
+    note_aside(axes, f"whole run, {total:.4g} J in total", PALE)
+    stack_per_device(axes, layers, ENERGY_COLOURS)
+
+
+def draw_energy_per_link(axes: Axes, run: History) -> None:
+    """Draw the energy that both ends of each link used on it, in descending order."""
+    dress(axes, "energy per link", "link", "energy [J]", aside="sending and receiving, both ends")
+    links = sorted(by_link(run.devices).items(), key=lambda item: -item[1])
+    heights = [joules for _, joules in links]
+    if len(links) <= MAX_NAMED_LINKS:
+        ranks = np.arange(len(links))
+        axes.bar(ranks, heights, color=PALE, width=0.8)
+        axes.set_xticks(ranks, [f"{a}-{b}" for (a, b), _ in links], rotation=90)
+    else:
+        axes.stairs(heights, color=PALE, fill=True)
+        axes.set_xlabel(f"{len(links):,} links in descending order", fontsize=9)
+        axes.set_xticks([])
+    axes.grid(visible=False, axis="x")
 
 
 def _draw_rounds(axes: Axes, curves: Mapping[str, DeviceCurve], runs: Mapping[str, History]) -> None:

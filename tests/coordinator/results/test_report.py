@@ -11,25 +11,23 @@ from matplotlib.colors import to_hex
 from matplotlib.figure import Figure
 
 from coordinator.results.figures import report as report_module
-from coordinator.results.figures.cost_panels import (
-    MAX_NAMED_LINKS,
-    cost_panels,
-    draw_energy,
-    draw_energy_per_link,
-    draw_simulated_time,
-)
 from coordinator.results.figures.report import (
     AMBER,
     LEFT,
     MAX_LABELLED,
+    MAX_NAMED_LINKS,
     RED,
+    cost_panels,
     draw,
     draw_consensus,
+    draw_energy,
+    draw_energy_per_link,
     draw_graph,
     draw_loss,
     draw_packet_loss,
     draw_report,
     draw_score,
+    draw_simulated_time,
     draw_stages,
     headline,
 )
