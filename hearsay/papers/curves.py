@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 import numpy as np
 import numpy.typing as npt
-from matplotlib import rc_context
+from matplotlib import rc
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.rcsetup import cycler
@@ -47,8 +47,9 @@ class Curve:
 @contextmanager
 def page_style() -> Iterator[None]:
     """Draw with the colours and legends of all figures."""
-    legends = {"legend.frameon": False, "legend.fontsize": 8, "legend.handlelength": 3}
-    with default_style(), rc_context({"axes.prop_cycle": cycler(color=COLOURS), **legends}):
+    with default_style():
+        rc("axes", prop_cycle=cycler(color=COLOURS))
+        rc("legend", frameon=False, fontsize=8, handlelength=3)
         yield
 
 

@@ -146,14 +146,14 @@ def draw_means(
     interval: the lower and the upper ends. style: keyword arguments of `Axes.plot`.
     """
     [line] = axes.plot(x, mean, **{"linewidth": 1.6, "markersize": 4, "zorder": 3, **style})
-    x, low, high = np.array([x, *interval], dtype=float)
+    places, low, high = np.array([x, *interval], dtype=float)
     known = np.pad(np.isfinite(low) & np.isfinite(high), 1)
     in_band = known[1:-1] & (known[:-2] | known[2:]) & (not bars)  # a band needs two points in a row
     if in_band.any():
-        axes.fill_between(x, low, high, color=line.get_color(), alpha=0.18, linewidth=0)
+        axes.fill_between(places, low, high, color=line.get_color(), alpha=0.18, linewidth=0)
     if (is_bar := known[1:-1] & ~in_band).any():
-        width = 1.5 * line.get_linewidth()
-        axes.vlines(x[is_bar], low[is_bar], high[is_bar], line.get_color(), alpha=0.5, linewidth=width)
+        colour, width = line.get_color(), 1.5 * line.get_linewidth()
+        axes.vlines(places[is_bar], low[is_bar], high[is_bar], colour, alpha=0.5, linewidth=width)
 
 
 def percent(share: float) -> str:
