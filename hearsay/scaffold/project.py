@@ -81,7 +81,7 @@ def read_example(name: str) -> tuple[str, dict[str, bytes]]:
         return text, _contents(map(file.with_name, [*STUDIES[file.parent.name], README]))
     if file.name == "network.toml":
         return text, _contents(map(file.with_name, [SCRIPT_FILE, *SCRIPTS[file.parent.name]]))
-    experiments = load_stages(file).values() or [load(file)]
+    experiments = load_stages(file).values() or [load(file, notes=False)]
     needed = [
         Path(of_device(one, device))
         for experiment in experiments
