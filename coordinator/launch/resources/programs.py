@@ -96,6 +96,8 @@ class Commands:
         while process.poll() is None and (left_s := wall_s - self._clock()) > 0 and not interrupt.count:
             with suppress(subprocess.TimeoutExpired):
                 process.wait(min(LOOK_WALL_S, left_s))
+        if process.returncode is not None:
+            _kill_group(process)
         out, err = self._files[name]
         return Answer(process.returncode, _text(out), _text(err))
 
@@ -103,10 +105,14 @@ class Commands:
 def _kill(process: "subprocess.Popen[bytes]") -> None:
     """Kill a program that still runs, with its children: they are in its session."""
     if process.poll() is None:
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
+        _kill_group(process)
         with suppress(subprocess.TimeoutExpired):
             process.wait(END_WALL_S)
+
+
+def _kill_group(process: "subprocess.Popen[bytes]") -> None:
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(process.pid, signal.SIGKILL)
 
 
 def _text(file: IO[bytes]) -> str:

@@ -259,6 +259,15 @@ def test_hung_program_is_killed_with_children(tmp_path):
     wait_until(lambda: not alive(children))
 
 
+def test_children_of_an_ended_program_are_killed():
+    """They would disturb the later runs of a benchmark."""
+    leaves_child = HANGS.removesuffix("threading.Event().wait()\n")
+    with Commands.started({"ends": python(leaves_child)}) as running:
+        answer = running.answers(Interrupt())["ends"]
+    assert answer.code == 0
+    wait_until(lambda: not alive([int(answer.stdout)]))
+
+
 def test_interrupt_kills_programs():
     interrupt = Interrupt()
     interrupt.count = 1
