@@ -22,10 +22,8 @@ def project_name(experiment: Experiment, source: ComposeInput) -> str:
     """
     folder = sha256(os.fsencode(source.base.resolve())).hexdigest()[:6]
     kept = _name_in(source.out) if source.out else None
-    is_of_another_folder = kept and re.fullmatch(
-        rf"hearsay-.+-(?!{folder})[0-9a-f]{{6}}", kept
-    )  # as in a copy
-    if kept is None or is_of_another_folder:
+    of_another_folder = rf"hearsay-.+-(?!{folder})[0-9a-f]{{6}}"  # as in a copy of a project
+    if kept is None or re.fullmatch(of_another_folder, kept):
         return f"hearsay-{experiment.name.lower().replace('.', '-')}-{folder}"
     return kept
 
