@@ -83,10 +83,13 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
             note(step)
     except Interrupted:
         pass
-    except (BadInput, RunError) as error:
+    except RunError as error:
         kept = f"; earlier measurements are in {bench.record_file}" if record.cases else ""
-        kind = BadInput if isinstance(error, BadInput) else RunError
-        raise kind(f"{step.what}: {error}{kept}") from error
+        raise RunError(f"{step.what}: {error}{kept}") from error
+    except BadInput as error:
+        if not record.cases:
+            raise
+        raise BadInput(f"{step.what}: {error}; earlier measurements are in {bench.record_file}") from error
     return record
 
 
