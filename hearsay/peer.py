@@ -236,7 +236,6 @@ class Peer:
     def _count_epochs(self, loop: EpochLoop | None, num_epochs: int) -> Iterator[int]:
         for epoch in range(loop.epoch if loop else 0, num_epochs):
             if loop:
-                loop.begin_epoch()
                 self._stored_epoch = (epoch, int(num_epochs), self._rounds.round if self._rounds else 0)
             if self._rounds:  # after an exit in a second loop, a resume repeats the last epoch of the first
                 self._rounds.open_epoch = self._stored_epoch

@@ -88,9 +88,6 @@ class EpochLoop:
             )
         return saved
 
-    def begin_epoch(self) -> None:
-        """Check that the script still uses the objects that are stored."""
-
     def end_epoch(self) -> None:
         """End the round, wait for all devices, and store the state; raises BadInput or Leave."""
         self.epoch += 1
