@@ -15,6 +15,7 @@ from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, client_ranks
+from protocol.host.notes import warn
 from protocol.link.access.medium_access import Access, equal_part_hz
 from protocol.link.channel_state import ChannelState
 from protocol.link.quality import Quality, interference_matters, interference_relief_db, worst_case_warning
@@ -24,6 +25,9 @@ from protocol.radio.link_budget import noise_dbm
 from protocol.radio.logged_values import Logged
 from protocol.topology.links import Links
 from protocol.wire.messages.from_coordinator import Start
+
+REPEATED_ROUND = 1
+"""A custom channel is called twice in this round, since all devices must get the same result from it."""
 
 
 class RoundChannel:
@@ -131,11 +135,28 @@ class RoundChannel:
 
     def _call_custom(self, round_: int, links: Bools, slots: Sequence[int]) -> None:
         assert self.custom is not None
+        before = self.custom.snapshot() if round_ == REPEATED_ROUND else None
+        table = self.custom(self._state(round_, links, slots))
+        if before:
+            self.custom.load_state_dict(before)
+            if not np.array_equal(table, self.custom(self._state(round_, links, slots)), equal_nan=True):
+                warn(
+                    f"{self.custom.name}: a second call gives another result, so the ends of a link may "
+                    "disagree on its quality; keep its state in state.memory, and draw only from state.rng"
+                )
+        self.qualities = {way: Quality(0.0, *table[way].tolist()) for way in self._interferers}
+        sinrs_db = table[..., 0]
+        self.best_sinr_db = float(np.fmax.reduce(sinrs_db, axis=None))
+        if self._policy and self._policy.energy:
+            self._policy.energy.sinrs_db = sinrs_db
+
+    def _state(self, round_: int, links: Bools, slots: Sequence[int]) -> ChannelState:
+        assert self.custom is not None
         links.flags.writeable = False
         powers, bands = self._powers_and_bands(np.count_nonzero(links, axis=1) > 0)
         values = self._policy.decider.values if self._policy else {}
         self.logged = {}
-        state = ChannelState(
+        return ChannelState(
             experiment=self._experiment,
             round=round_,
             links=links,
@@ -148,12 +169,6 @@ class RoundChannel:
             _find_gains=partial(self._gains, round_),
             _logged=self.logged,
         )
-        table = self.custom(state)
-        self.qualities = {way: Quality(0.0, *table[way].tolist()) for way in self._interferers}
-        sinrs_db = table[..., 0]
-        self.best_sinr_db = float(np.fmax.reduce(sinrs_db, axis=None))
-        if self._policy and self._policy.energy:
-            self._policy.energy.sinrs_db = sinrs_db
 
     def _gains(self, round_: int) -> Floats:
         """Return `ChannelState.gains`. Given SNRs stand for the gains that would lead to them."""

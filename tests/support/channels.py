@@ -37,5 +37,9 @@ def counting(state):
     return LinkQuality(packet_loss=1 / len(calls))
 
 
+def unseeded(state):
+    return LinkQuality(packet_loss=np.random.default_rng().random())
+
+
 def bare(state):
     return state.snr

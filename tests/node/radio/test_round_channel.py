@@ -234,3 +234,8 @@ def test_the_contract_test_finds_hidden_state():
         check_channel(f"{CHANNELS}:bare")
     with pytest.raises(AssertionError, match="keep no state outside"):
         check_channel(f"{CHANNELS}:counting")
+
+
+@pytest.mark.parametrize(("name", "warns"), [("unseeded", True), ("counting", True), ("drifting", False)])
+def test_a_run_warns_of_a_channel_that_does_not_repeat(name, warns):
+    assert ("a second call gives another result" in warnings_of(with_settings(channel(name)))) == warns
