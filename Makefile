@@ -21,7 +21,8 @@
 # make peers      the environment in which they run Decent-DP, hivemind, pfl and torchft
 # make extras     the environment of test-release, with Ray, Sionna, Trackio and W&B
 
-PYTHON ?= python3
+# The version that is tested, if the host has it. Ray and ONNX Runtime have no builds for a later one yet.
+PYTHON ?= $(or $(shell command -v python$(file <.python-version)),python3)
 VENV := .venv
 CONDA ?= micromamba
 ENVS ?= $(VENV)
@@ -159,7 +160,7 @@ peers: $(PEERS)/installed
 extras: $(EXTRAS)/installed
 
 $(VENV)/bin/pip:
-	$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("Hearsay needs Python 3.11 or newer, this is " + sys.version)'
+	$(PYTHON) -c 'import sys; sys.version_info >= (3, 14) or sys.exit("Hearsay needs Python 3.14 or newer, this is " + sys.version)'
 	$(PYTHON) -m venv $(VENV)
 
 $(VENV)/node.installed: $(VENV)/bin/pip pyproject.toml constraints.txt
@@ -203,9 +204,8 @@ $(ENVS)/conda/bin/uv:
 	$(CONDA) create --yes --prefix $(abspath $(ENVS))/conda --override-channels --channel conda-forge python pip
 	$(@D)/pip install uv
 
-# The oldest packages have wheels for Python 3.11.
 $(ENVS)/lowest/bin/uv:
-	$(CONDA) create --yes --prefix $(abspath $(ENVS))/lowest --override-channels --channel conda-forge python=3.11 pip
+	$(CONDA) create --yes --prefix $(abspath $(ENVS))/lowest --override-channels --channel conda-forge python=$(file <.python-version) pip
 	$(@D)/pip install uv
 
 clean:

@@ -11,7 +11,7 @@ from tests.support import ROOT
 
 LINES = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
 PINS = [Requirement(line) for line in LINES if not line.startswith("#")]
-pythons = pytest.mark.parametrize("python", ["3.11.0", "3.12.0", "3.13.0", "3.14.0", "3.14.1", "3.15.0"])
+pythons = pytest.mark.parametrize("python", ["3.14.2", "3.15.0"])
 
 
 def pins_of(python):
