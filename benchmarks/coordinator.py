@@ -20,7 +20,7 @@ from multiprocessing import get_context
 from pathlib import Path
 from socket import gethostname
 from time import monotonic
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 import numpy as np
 import psutil
@@ -53,7 +53,6 @@ from protocol.wire.messages.from_device import (
 from protocol.wire.sources import EXCHANGE, TRAINING
 
 Socket: TypeAlias = zmq.asyncio.Socket
-Received = TypeVar("Received", bound=Message)
 
 DEVICES_PER_PROCESS = 2500
 """Each takes two file descriptors and a hundredth of a core."""
@@ -231,7 +230,7 @@ class ControlPlane:
             return begun_s, ended_s
 
 
-async def _receive(control: Socket, kind: type[Received]) -> Received:
+async def _receive[Received: Message](control: Socket, kind: type[Received]) -> Received:
     """Wait for a message of a kind, and drop others."""
     while True:
         parts = await asyncio.wait_for(control.recv_multipart(), ANSWER_WALL_S)

@@ -7,7 +7,7 @@ be met; only a base station is left empty.
 import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -23,7 +23,6 @@ from protocol.wording import count
 
 Indices = npt.NDArray[np.int64]
 Labels = npt.NDArray[np.int64 | np.float32]
-Drawn = TypeVar("Drawn")
 Remember: TypeAlias = Callable[[str, Callable[[], str]], str]
 """Returns the result of a slow function, which another process may have stored under the same key."""
 _MAX_DRAWS = 1000
@@ -82,7 +81,7 @@ def too_few_samples(data: Data, seed: int) -> str:
     return f"the draw of seed {seed} gives {whom} fewer than data.min_samples_per_device = {least} samples"
 
 
-def _usable_draw(draw: Callable[[int], Drawn], seed: int) -> tuple[Drawn, bool]:
+def _usable_draw[Drawn](draw: Callable[[int], Drawn], seed: int) -> tuple[Drawn, bool]:
     """Return a draw that gives each device enough samples, and whether it needed another seed."""
     try:
         return draw(seed), False

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 import tomli_w
 
@@ -20,7 +20,6 @@ from hearsay.bench.program import output_of
 from protocol.experiment.files.custom_options import Table
 
 THIS_CHECKOUT = Path(__file__).resolve().parents[2]
-Measured = TypeVar("Measured")
 
 
 def parse_checkout(text: str) -> Path:
@@ -46,7 +45,7 @@ def check_repeats(parser: argparse.ArgumentParser, repeats: int, beside: Path | 
         parser.error("--repeats must be 2 or more with --beside, so that the noise can be estimated")
 
 
-def in_turns(items: Sequence[Measured], repeats: int) -> Iterator[Measured]:
+def in_turns[Measured](items: Sequence[Measured], repeats: int) -> Iterator[Measured]:
     """Yield all items for each repeat, every other time in reverse, so that a drift affects them alike."""
     for repeat in range(repeats):
         yield from reversed(items) if repeat % 2 else items

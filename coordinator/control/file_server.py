@@ -73,7 +73,7 @@ class FileServer:
     def __init__(self, folder: Path, roster: Roster) -> None:
         self._folder = folder
         self._roster = roster
-        self._drafts: dict[int, tuple[bytes, Generator[bool, bytes, None]]] = {}
+        self._drafts: dict[int, tuple[bytes, Generator[bool, bytes]]] = {}
         """For each device: connection and writer of its unfinished file."""
         self.written_s = float("-inf")
         """When the last piece was written."""
@@ -194,7 +194,7 @@ def _is_checkpoint(file: str, device: int) -> bool:
     return re.fullmatch(rf"{CHECKPOINTS}/device-{device}-[1-9][0-9]{{0,9}}\.safetensors", file) is not None
 
 
-def _write_pieces(file: Path, size: int, *, is_checkpoint: bool) -> Generator[bool, bytes, None]:
+def _write_pieces(file: Path, size: int, *, is_checkpoint: bool) -> Generator[bool, bytes]:
     """Write a file from the pieces that are sent to this generator; yield whether it is complete.
 
     Each piece but the last is flushed, since the coordinator would wait long for the disk if it got all of

@@ -12,7 +12,6 @@ from multiprocessing import Pipe
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from time import monotonic
-from typing import TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -40,7 +39,6 @@ NODE = "node"
 DESCRIBE_WALL_S = 120.0
 SIMULATE_WALL_S = 3600.0
 FETCH_WALL_S = 3600.0
-Told = TypeVar("Told")
 
 
 def describe(experiment: Experiment) -> Description:
@@ -150,7 +148,7 @@ def packet_error_tables(experiment: Experiment) -> tuple[PacketErrorTable, ...]:
     return _read(tuple[PacketErrorTable, ...], "--packet-errors", experiment, SIMULATE_WALL_S)
 
 
-def _read(
+def _read[Told](
     kind: type[Told], question: str, experiment: Experiment, wall_s: float, interrupt: Interrupt | None = None
 ) -> Told:
     """Ask a question and parse the JSON answer."""

@@ -120,7 +120,7 @@ class TakeoverLauncher:
         """Return the launcher for a run; None if this user has no coordinator to replace."""
         try:
             return cls(CoordinatorState.model_validate_json(state_file(run_id).read_bytes()))
-        except (OSError, BadInput, ValidationError):
+        except OSError, BadInput, ValidationError:
             return None
 
     @property

@@ -152,7 +152,7 @@ def _archived(run: History, experiment: Experiment, folder: Path) -> Outcome | N
         return None
     try:
         summary = read_summary(folder)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if (summary.how, summary.wall_s) != (run.ended.how, run.ended.wall_s):
         return None

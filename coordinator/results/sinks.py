@@ -50,7 +50,7 @@ def open_sinks(folder: RunFolder) -> Iterator[None]:
         start()
     try:
         yield
-    except (BadInput, Interrupted):  # nothing is kept of such a run
+    except BadInput, Interrupted:  # nothing is kept of such a run
         for sink in sinks:
             sink.kill("")
         raise

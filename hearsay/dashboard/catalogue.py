@@ -115,7 +115,7 @@ class Catalogue:
             if known and known.facts and known.changed_ns[:2] == changed[:2]:
                 return replace(known, changed_ns=changed, status=status)
             experiment, summary = read_experiment(folder), read_stored_summary(folder)
-        except (BadInput, OSError):  # its page tells why
+        except BadInput, OSError:  # its page tells why
             return _Entry(changed, "failed", {}, {})
         score, mean = summary.get("score"), summary.get("score_mean")
         name = str(score.get("name")) if isinstance(score, dict) else "accuracy" * bool(summary)

@@ -142,5 +142,5 @@ class Follower:
                 raise Rewritten  # the resume may have changed parts that were read before it
             elif event.kind != "started":
                 self.record.apply(event)
-        except (ValidationError, IndexError):
+        except ValidationError, IndexError:
             self.fault = self.fault or f"{EVENTS}:{self._num_lines}: not an event; such lines are skipped"

@@ -63,7 +63,7 @@ def _read_health(folder: Path) -> Health:
     status = None
     try:
         status = Status.model_validate_json((folder / STATUS).read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         if site := read_site(folder):
             return _of_site(folder, site)
     except ValueError:  # as after a power failure

@@ -68,7 +68,7 @@ def _is_importable_from_script(name: str, file: Path) -> bool:
     """Say whether importing the running script starts no run, and defines a name with all that it reads."""
     try:
         body = ast.parse(file.read_bytes()).body
-    except (OSError, SyntaxError, ValueError):
+    except OSError, SyntaxError, ValueError:
         return False
     guards = [one for one in body if isinstance(one, ast.If) and "__name__" in ast.unparse(one.test)]
     line = _line_of_script()

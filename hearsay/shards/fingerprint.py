@@ -104,7 +104,7 @@ def _has_rows(value: object, size: int) -> bool:
 def _length(value: object) -> int:
     try:
         return len(value) if isinstance(value, Sized) else 0
-    except (TypeError, NotImplementedError):  # a tensor without dimensions, a sparse matrix or a stream
+    except TypeError, NotImplementedError:  # a tensor without dimensions, a sparse matrix or a stream
         return 0
 
 

@@ -11,7 +11,7 @@ from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from threading import Event
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import torch.distributed as dist
 from pydantic import BaseModel, Field, ValidationError
@@ -44,7 +44,6 @@ from protocol.wire.presence import Introduction, Versioned
 
 LOOPBACK = "127.0.0.1"
 USER_SECRET = "ranks.secret"  # noqa: S105  # the name of a file in the user's state folder
-Record = TypeVar("Record", bound=BaseModel)
 
 
 class _Arrival(Versioned):
@@ -271,11 +270,11 @@ def _compare(rendezvous: Rendezvous, ranks: Ranks, own: Introduction) -> None:
             raise BadInput(f"hearsay.join on device {rendezvous.members.index(rendezvous.rank)}: {line}")
 
 
-def _exchange(rendezvous: Rendezvous, step: str, own: Record) -> list[Record]:
+def _exchange[Record: BaseModel](rendezvous: Rendezvous, step: str, own: Record) -> list[Record]:
     return _parsed(rendezvous.exchange(step, own.model_dump_json().encode()), type(own))
 
 
-def _parsed(records: Sequence[bytes], kind: type[Record]) -> list[Record]:
+def _parsed[Record: BaseModel](records: Sequence[bytes], kind: type[Record]) -> list[Record]:
     try:
         return [kind.model_validate_json(record) for record in records]
     except ValidationError as error:

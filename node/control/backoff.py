@@ -30,7 +30,7 @@ def back_off(
             os.utime(file, (time(), time()))  # a file server has a clock of its own
             return
         pause_s = min(max(MIN_PAUSE_WALL_S, time() - file.stat().st_mtime), MAX_PAUSE_WALL_S)
-    except (OSError, BadInput):
+    except OSError, BadInput:
         pause_s = MIN_PAUSE_WALL_S
     say(f"ending in {pause_s:.0f} s or with this run, so that a service does not retry too often")
     end_s = monotonic() + pause_s

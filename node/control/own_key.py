@@ -61,6 +61,6 @@ def _own_address(host: str) -> str | None:
         family, (address, _, *scope) = look_up(host)
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.bind((address, 0, *scope))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return None
     return str(address)

@@ -14,12 +14,11 @@ from contextlib import contextmanager
 from heapq import heappop, heappush
 from itertools import count
 from time import monotonic, sleep, thread_time
-from typing import Any, Protocol, TypeAlias, TypeVar, TypeVarTuple
+from typing import Any, Protocol, TypeAlias, TypeVarTuple
 
 import zmq
 from greenlet import getcurrent, greenlet
 
-SharedT = TypeVar("SharedT")
 Arguments = TypeVarTuple("Arguments")
 Watched: TypeAlias = Sequence[tuple[Any, int]]
 """ZeroMQ sockets or file descriptors with their events, as in `zmq.Poller.sockets`."""
@@ -165,7 +164,7 @@ def current_turn() -> Turn | None:
     return running if isinstance(running, Turn) else None
 
 
-def once(function: Callable[[*Arguments], SharedT], *arguments: *Arguments) -> SharedT:
+def once[*Arguments, SharedT](function: Callable[[*Arguments], SharedT], *arguments: *Arguments) -> SharedT:
     """Call a function whose result is the same for all devices; in a worker, only the first device does."""
     if (turn := current_turn()) is None:
         return function(*arguments)
@@ -175,7 +174,7 @@ def once(function: Callable[[*Arguments], SharedT], *arguments: *Arguments) -> S
     return shared[function]
 
 
-def of_worker(kind: type[SharedT]) -> SharedT | None:
+def of_worker[SharedT](kind: type[SharedT]) -> SharedT | None:
     """Return the instance of a class that the devices of this worker share; None outside a worker."""
     return once(kind) if current_turn() else None
 

@@ -69,7 +69,7 @@ class Optimiser:
 
         try:
             self._torch.step(closure=closure)  # type: ignore[arg-type,call-arg]
-        except (AssertionError, RuntimeError, TypeError, ValueError):
+        except AssertionError, RuntimeError, TypeError, ValueError:
             if not self._may_refuse_closure:
                 raise
             # As by `assert closure is None`: only torch's signature has put the parameter there.

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import isfinite
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from node.control.control import Control, Leave
 from node.control.supervisor import NewsFeed, Supervisor
@@ -31,15 +31,14 @@ from protocol.wire.messages.from_device import Ready
 from protocol.wire.notice import MAX_NOTICE_BYTES
 from protocol.wire.secure_sum import max_values_bytes
 
-SupervisorT_co = TypeVar("SupervisorT_co", bound=Supervisor, covariant=True)
 ZmqT = TypeVar("ZmqT", bound=ZmqTransport)
 
 
 @dataclass(frozen=True)
-class Session(Generic[SupervisorT_co]):
+class Session[SupervisorT: Supervisor]:
     """All that a device is run from, with a coordinator or without."""
 
-    supervisor: SupervisorT_co
+    supervisor: SupervisorT
     welcome: Welcome
     context: Context
     place: ProcessInfo

@@ -102,7 +102,7 @@ class KeptFrame:
     payload: Bytes
 
 
-class Peers(Generic[InboxT_co]):
+class Peers(Generic[InboxT_co]):  # noqa: UP046  # inference would make it invariant
     """One device's neighbours, for as long as the run lasts."""
 
     def __init__(

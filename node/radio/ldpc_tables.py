@@ -102,7 +102,7 @@ def packet_error_table(
     )
     try:
         return PacketErrorTable.model_validate_json(file.read_bytes())
-    except (OSError, ValidationError):  # missing or damaged: simulate
+    except OSError, ValidationError:  # missing or damaged: simulate
         table = simulate(modulation, code_rate, packet_bits, seed)
     try:
         _write(file, table.model_dump_json())

@@ -67,7 +67,7 @@ def run_script(
     try:
         with _run_script(session, arguments, terminated, ranks) as rounds:
             yield rounds
-    except (Leave, EndedAlone):
+    except Leave, EndedAlone:
         raise
     except HearsayError as error:
         control.send_last(as_failed(error))

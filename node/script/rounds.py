@@ -312,7 +312,7 @@ class ScriptRounds:
             try:
                 if meeting := self._calls.call(Call.LEAVE):
                     self.stored.epochs.note_cut(meeting.cut)
-            except (Leave, PeerLost):  # between two exchanges, this script has its final model
+            except Leave, PeerLost:  # between two exchanges, this script has its final model
                 self.stored.epochs.note_cut(ALL_CUT)
                 if aggregation.final_average or reducer.position.round > self.rounds_done:
                     raise

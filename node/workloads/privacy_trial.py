@@ -206,7 +206,7 @@ class _Trial:
         usual = self._step(batch, batch, seed)
         try:
             other = self._step(neighbour, batch, seed)
-        except (AssertionError, BadInput, RuntimeError, ValueError):
+        except AssertionError, BadInput, RuntimeError, ValueError:
             return  # the model rejects values that were made up, such as pixels above 1
         # What differs between equal steps, such as a timer, does not come from the samples.
         again = self._step(batch, batch, seed) if other.state != usual.state else usual

@@ -62,7 +62,7 @@ def _imported_names(file: Path) -> Iterator[tuple[int, Sequence[str]]]:
     """Yield the number of leading dots and the dotted name of all that a file imports."""
     try:
         tree = ast.parse(file.read_bytes())
-    except (OSError, SyntaxError, ValueError):  # importing it says what is wrong
+    except OSError, SyntaxError, ValueError:  # importing it says what is wrong
         return
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):

@@ -53,7 +53,7 @@ def find_custom(name: str, folder: Path, key: str) -> str:
     module = current_name(module)  # a stored run may name a class of Hearsay by its former module
     try:
         installed = not module.endswith(_FILES) and find_spec(module) is not None
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         installed = False
     if not installed:
         raise BadInput(f"{key} = {name}: there is no file {folder / path}, and no installed module {module}")

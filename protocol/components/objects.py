@@ -154,7 +154,7 @@ class _StoredObject:
         try:
             with self._open() as stream:
                 return _Unpickler(stream).load()
-        except (BadInput, MemoryError):
+        except BadInput, MemoryError:
             raise
         except Exception as error:  # unpickling calls any code
             if isinstance(error, ImportError) and error.name == "torch":

@@ -1,12 +1,8 @@
 """Which devices share a process. Worker k runs the k-th block of consecutive devices."""
 
-from typing import TypeVar
-
 from protocol.experiment.base.trait import Trait
 from protocol.experiment.checks.traits import breaking
 from protocol.experiment.unchecked import UncheckedExperiment
-
-ExperimentT = TypeVar("ExperimentT", bound=UncheckedExperiment)
 
 DEVICES_PER_TASK = 32
 """What `auto` means where the hosts are unknown. Torch then takes about as much memory as small devices."""
@@ -49,7 +45,7 @@ def workers(experiment: UncheckedExperiment) -> list[range]:
     return [worker_of(experiment, first) for first in range(0, experiment.devices, worker_size(experiment))]
 
 
-def with_worker_size(experiment: ExperimentT, size: int) -> ExperimentT:
+def with_worker_size[ExperimentT: UncheckedExperiment](experiment: ExperimentT, size: int) -> ExperimentT:
     """Return an experiment with a number for `resources.devices_per_process`, unless it has no effect."""
     if experiment.transport.kind == "memory":
         return experiment

@@ -87,5 +87,5 @@ def _words(file: Path) -> list[str]:
 def _lines(file: Path) -> list[str]:
     try:
         return file.read_text(encoding="utf-8").splitlines()
-    except (OSError, UnicodeDecodeError):  # other version, not mounted, or not readable
+    except OSError, UnicodeDecodeError:  # other version, not mounted, or not readable
         return []

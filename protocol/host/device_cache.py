@@ -3,9 +3,8 @@
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVarTuple
 
-ResultT = TypeVar("ResultT")
 Arguments = TypeVarTuple("Arguments")
 _results = ContextVar[dict[object, Any]]("results")
 """Each device of a worker is a greenlet, and so has its own value."""
@@ -16,7 +15,9 @@ def separate_caches() -> None:
     _results.set(_results.get({}))
 
 
-def device_cache(function: Callable[[*Arguments], ResultT]) -> Callable[[*Arguments], ResultT]:
+def device_cache[*Arguments, ResultT](
+    function: Callable[[*Arguments], ResultT],
+) -> Callable[[*Arguments], ResultT]:
     """Cache the results of a function like `functools.cache`, for each device."""
     of_process: dict[object, ResultT] = {}
 

@@ -1,7 +1,6 @@
 """Keeps timeouts from ending a download, which only its own limit for a silent server may do."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from protocol.host.progress import report_progress
 from protocol.host.threads import start_thread
@@ -10,10 +9,8 @@ FETCHES = "HEARSAY_FETCHES"
 """Environment variable with which a launcher lets a device download its data set."""
 REPORT_WALL_S = 0.1
 
-T = TypeVar("T")
 
-
-def wait_for_download(download: Callable[[], T]) -> T:
+def wait_for_download[T](download: Callable[[], T]) -> T:
     """Call a function in another thread, and report progress until it returns or raises.
 
     The progress bars of libraries cannot do this. They advance only after a chunk, which may take minutes,

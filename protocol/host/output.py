@@ -84,7 +84,7 @@ def is_blocked(stream: IO[str]) -> bool:
     """Return whether a write would wait for the reader: after Ctrl-S, for a pager, on a dead connection."""
     try:
         return not select([], [stream], [], 0)[1]
-    except (OSError, ValueError):  # no descriptor to wait for
+    except OSError, ValueError:  # no descriptor to wait for
         return False
 
 

@@ -136,7 +136,7 @@ def raise_descriptor_limit() -> int:
     wanted = max(soft, _OPEN_MAX) if hard == resource.RLIM_INFINITY else hard
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    except (ValueError, OSError):
+    except ValueError, OSError:
         return soft
     return wanted
 

@@ -14,7 +14,9 @@ from protocol.host.out_of_memory import explain_out_of_memory
 Arguments = TypeVarTuple("Arguments")
 
 
-def start_thread(name: str, target: Callable[[*Arguments], None], *arguments: *Arguments) -> Thread:
+def start_thread[*Arguments](
+    name: str, target: Callable[[*Arguments], None], *arguments: *Arguments
+) -> Thread:
     """Call a function in a new thread; an exception in it ends the process."""
     thread = Thread(target=exit_on_error()(target), args=arguments, name=name, daemon=True)
     thread.start()

@@ -149,7 +149,7 @@ def _matrix(name: str, given: npt.ArrayLike | None, state: ChannelState) -> Floa
         return np.full((size, size), nan)
     try:
         values = np.asarray(given)
-    except (TypeError, ValueError, RuntimeError):
+    except TypeError, ValueError, RuntimeError:
         values = np.array(None)
     if values.dtype.kind not in "biuf":
         raise InvalidQuality(f"{name} = {' '.join(repr(given).split())[:40]}; expected real numbers")

@@ -157,7 +157,7 @@ def _as_numbers(name: str, given: npt.ArrayLike, num_devices: int) -> Floats:
     kinds += "b" * (name not in Choice._fields)
     try:
         values = np.asarray(given)
-    except (TypeError, ValueError, RuntimeError):
+    except TypeError, ValueError, RuntimeError:
         values = np.array(None)
     if values.dtype.kind not in kinds:
         hint = "; for device numbers use np.isin(range(state.num_devices), chosen)" * (name in _MASKS)

@@ -5,7 +5,7 @@ from copy import copy
 from dataclasses import replace
 from functools import cached_property
 from math import inf, nan
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -20,8 +20,6 @@ from protocol.radio.hardware import fleet
 from protocol.random_streams import Purpose, stream
 from protocol.topology.links import Links
 from protocol.wire.choice import FULL_BITS
-
-ArrayT = TypeVar("ArrayT", bound=npt.NDArray[Any])
 
 
 class Private(NamedTuple):
@@ -296,6 +294,6 @@ class RoundState:
         return _read_only(found)
 
 
-def _read_only(array: ArrayT) -> ArrayT:
+def _read_only[ArrayT: npt.NDArray[Any]](array: ArrayT) -> ArrayT:
     array.flags.writeable = False
     return array

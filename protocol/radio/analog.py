@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import compress
 from math import inf, nan, sqrt
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -31,12 +31,9 @@ _TILE = 16_384
 _NOISE_LEVELS = 500
 """Number of noise levels for the mean over fading; with geometric spacing the error is below 0.1 %."""
 
-Numbers = TypeVar("Numbers")
-"""Vector type of any library."""
-
 
 @dataclass(frozen=True)
-class Signal(Generic[Numbers]):
+class Signal[Numbers]:
     """Contribution of one sender to a block: its numbers s_j, shape (d,), and their scale.
 
     `energy`: ||s_j||^2 from its header. `gain_error`: complex relative error of the channel inversion.
@@ -59,7 +56,7 @@ class Signal(Generic[Numbers]):
         return 0 <= self.energy < inf
 
 
-class Scaled(NamedTuple, Generic[Numbers]):
+class Scaled[Numbers](NamedTuple):
     """The numbers of a sender, and the complex factor with which its symbols arrive."""
 
     s: Numbers
@@ -74,7 +71,9 @@ class Power:
     shares: tuple[float, ...]
 
 
-def truncated_inversion(signals: Sequence[Signal[Numbers]], gains: Sequence[float], config: Analog) -> Power:
+def truncated_inversion[Numbers](
+    signals: Sequence[Signal[Numbers]], gains: Sequence[float], config: Analog
+) -> Power:
     """Decide which senders of a block transmit, and with which power; a silent one has the share NaN.
 
     gains: the power gain g of each sender's fade. Receivers and plans make no other decision about power.
@@ -88,7 +87,7 @@ def truncated_inversion(signals: Sequence[Signal[Numbers]], gains: Sequence[floa
     return Power(power.noise_energy, tuple(next(shares) if one else nan for one in sends))
 
 
-def power_control(signals: Sequence[Signal[Numbers]]) -> Power:
+def power_control[Numbers](signals: Sequence[Signal[Numbers]]) -> Power:
     """Return the power control for senders that transmit at the same time.
 
     noise_energy = max_j W_j^2 ||s_j||^2 / SNR_j. The sender that attains the maximum has full power P; any

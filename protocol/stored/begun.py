@@ -60,5 +60,5 @@ def _written_by(file: Path) -> Release:
     try:
         text = file.read_text(encoding="utf-8")
         return RELEASE if stamp_of(text) in (None, RELEASE) else StoredSettings.parse(text).release
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return RELEASE

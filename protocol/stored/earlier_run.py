@@ -117,5 +117,5 @@ def _global_model(place: Path) -> Path | None:
 def _settings(folder: Path) -> Object:
     try:
         return stored_settings(folder).with_former_defaults() if folder.is_dir() else {}
-    except (OSError, ValueError):  # a folder with nothing but parameters
+    except OSError, ValueError:  # a folder with nothing but parameters
         return {}

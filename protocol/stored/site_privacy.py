@@ -104,7 +104,7 @@ def has_started(record: Path) -> bool:
     """Return whether a record shows that its run has begun to train; raises BadInput."""
     try:
         return b'"event":"started"' in (record / RECORD_EVENTS).read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError as error:
         raise BadInput(f"{record / RECORD_EVENTS}: cannot be read ({error.strerror})") from error

@@ -166,7 +166,7 @@ def _custom_gains(fading: Fading) -> Floats:
     found = call("radio.fading", fading.kind, {"u": u}, json.loads(fading.options))
     try:
         gains = np.asarray(found, dtype=np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         gains = np.empty(0)
     if gains.shape != u.shape:
         raise BadInput(f"{where}: must return an array of power gains, one for each value of u")

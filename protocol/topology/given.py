@@ -83,7 +83,7 @@ def _as_matrix(found: Any, n: int) -> Floats | None:  # noqa: ANN401
     try:
         matrix = np.asarray(found.toarray() if hasattr(found, "toarray") else found)
         return matrix.astype(np.float64) if matrix.dtype.kind != "c" else None
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 

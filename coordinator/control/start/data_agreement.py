@@ -4,7 +4,6 @@
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from protocol.components.loader import short
 from protocol.data.class_weights import with_balanced_weights
@@ -22,7 +21,6 @@ from protocol.stored.evaluated_run import evaluated_data
 from protocol.stored.fixed_schema import fixed_schema
 from protocol.wire.messages.from_device import DataRead
 
-_Told = TypeVar("_Told")
 MAX_SUSPECTS = 16
 """Sites that are left out in turn to find the one whose data prevent an agreement, the latest first."""
 
@@ -271,7 +269,7 @@ class DataAgreement:
             )
 
 
-def _find_misfit(told: dict[int, _Told], compare: Callable[[dict[int, _Told]], object]) -> int:
+def _find_misfit[Told](told: dict[int, Told], compare: Callable[[dict[int, Told]], object]) -> int:
     """Return the latest site without which the others agree; if there is none, the latest of all.
 
     Args:

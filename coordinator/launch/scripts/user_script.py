@@ -107,7 +107,7 @@ def read_record(run_dir: Path) -> Record | None:
     """Return the record of a run; None if no command of this host has started it."""
     try:
         return Record.model_validate_json((run_dir / RECORD).read_bytes())
-    except (OSError, ValidationError):
+    except OSError, ValidationError:
         return None
 
 

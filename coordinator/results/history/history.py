@@ -422,7 +422,7 @@ class History(Attendance):
         return of_stayed | {device: value for device, value in of_left.items() if value is not None}
 
 
-def _forget_before_(rounds: dict[int, T], complete: int) -> None:
+def _forget_before_[T](rounds: dict[int, T], complete: int) -> None:
     """Remove the rounds before a complete one, if that one has values."""
     if complete in rounds:
         for earlier in [round_ for round_ in rounds if round_ < complete]:

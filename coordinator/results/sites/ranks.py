@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from pydantic import BaseModel
@@ -13,7 +13,6 @@ from safetensors.numpy import save_file
 from protocol.errors import BadInput
 from protocol.wire.messages.from_device import Report
 
-Costs = TypeVar("Costs", bound=BaseModel)
 _NOT_SUMMED = ("attempts", "missing", "stale_rounds", "route", "round_trip_wall_s")
 
 
@@ -41,7 +40,7 @@ def _by_key(tables: Sequence[Mapping[Any, Any]]) -> dict[Any, list[Any]]:
     return {key: [one[key] for one in tables if key in one] for table in tables for key in table}
 
 
-def _total(parts: Sequence[Costs]) -> Costs:
+def _total[Costs: BaseModel](parts: Sequence[Costs]) -> Costs:
     fields = _by_key([dict(one) for one in parts])
     return parts[0].model_copy(
         update={k: sum(values) for k, values in fields.items() if k not in _NOT_SUMMED and None not in values}

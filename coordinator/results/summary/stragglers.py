@@ -215,7 +215,7 @@ def _accepts(experiment: Experiment, section: str, name: str, value: float) -> b
     settings[section][name] = value
     try:
         return inactive(Experiment.model_validate(settings), f"{section}.{name}") is None
-    except (ValidationError, BadInput):
+    except ValidationError, BadInput:
         return False
 
 

@@ -64,7 +64,7 @@ def _is_export(file: Path) -> bool:
             from pyarrow.parquet import read_schema
 
             columns = read_schema(file).names
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return _OWN_COLUMNS[file.stem].issubset(columns)
 

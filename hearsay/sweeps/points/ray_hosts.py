@@ -107,7 +107,7 @@ class RayHosts:
         """Return the memory that a run needs; 0 if this host cannot tell."""
         try:
             limit = study_limit_bytes(point.experiment, self._trials, chooses_workers=point.chooses_workers)
-        except (BadInput, RunError, OSError):  # the run itself reports what is wrong, with its logs
+        except BadInput, RunError, OSError:  # the run itself reports what is wrong, with its logs
             return 0
         return limit // HEADROOM  # Ray only schedules by the request, and does not enforce it
 

@@ -324,7 +324,7 @@ class Checks:
         """Update the result of `end` for later metrics, which may be those of another model."""
         try:
             model = self._identify()
-        except (AttributeError, RuntimeError):  # the parameter is gone, as after removing a weight norm
+        except AttributeError, RuntimeError:  # the parameter is gone, as after removing a weight norm
             model = -1  # no fingerprint has this value
         for name in names:
             scored_after.pop(name, None)

@@ -31,7 +31,7 @@ def open_images(image_set: ImageSet) -> Images:
         with safe_open(_kept(image_set, files), framework="pt") as kept:  # torch maps, numpy would copy
             x = {name: kept.get_tensor(name).numpy() for name in _ARRAYS}
             return Images(**x, found=kept.metadata()["found"])
-    except (OSError, SafetensorError, KeyError):  # missing or damaged
+    except OSError, SafetensorError, KeyError:  # missing or damaged
         return unpack(image_set, files)
 
 
@@ -64,7 +64,7 @@ def cached_parts(image_set: ImageSet, files: Mapping[str, Path]) -> str | None:
     try:
         with safe_open(_kept(image_set, files), framework="np") as kept:
             found: str = kept.metadata()["found"]
-    except (OSError, SafetensorError, KeyError):
+    except OSError, SafetensorError, KeyError:
         return None
     return found
 

@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
 from inspect import signature
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 import torch
@@ -23,8 +23,6 @@ from node.workloads.language.decoding import choose
 from node.workloads.language.policy import MAX_TOKENS, Pair, Policy, Tokens
 from node.workloads.pretrained.library import ROUNDING, Network
 from protocol.data.labels import IGNORED
-
-T = TypeVar("T", bound=Hashable)
 
 SAMPLING_BATCH = 64
 TOKENS_PER_PASS = 2048
@@ -209,12 +207,12 @@ def _is_recurrent(cache: Any) -> bool:  # noqa: ANN401
     return any(hasattr(layer, "recurrent_states") for layer in getattr(cache, "layers", ()))
 
 
-def _distinct(values: Iterable[T]) -> tuple[list[T], list[int]]:
+def _distinct[T: Hashable](values: Iterable[T]) -> tuple[list[T], list[int]]:
     """Return the distinct values, and the index of each value among them."""
     seen: dict[T, int] = {}
     indices = [seen.setdefault(value, len(seen)) for value in values]
     return list(seen), indices
 
 
-def _parts(values: Sequence[T], size: int) -> list[Sequence[T]]:
+def _parts[T: Hashable](values: Sequence[T], size: int) -> list[Sequence[T]]:
     return [values[start : start + size] for start in range(0, len(values), size)]

@@ -48,7 +48,7 @@ def describe_pretrained(module: nn.Module) -> dict[str, str]:
         try:
             describe = _describe_adapter if isinstance(network, peft_type) else _describe_network
             return {PRETRAINED: describe(network, prefix).model_dump_json()}
-        except (TypeError, ValueError):  # save_pretrained could not write this configuration either
+        except TypeError, ValueError:  # save_pretrained could not write this configuration either
             break
     return {}
 

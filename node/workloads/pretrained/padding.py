@@ -68,7 +68,7 @@ def safe_side(network: Network, model: Model) -> Side | None:
     with evaluating(network):
         try:
             expected = plain(**alone).logits
-        except (RuntimeError, ValueError):  # some architectures need longer texts
+        except RuntimeError, ValueError:  # some architectures need longer texts
             return sides[0]
         for side in sides:
             widths = (extra, 0) if side == "left" else (0, extra)

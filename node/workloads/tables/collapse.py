@@ -1,20 +1,16 @@
 """Checks of decoded numbers for columns whose values a model can no longer tell apart."""
 
-from typing import TypeVar
-
 import numpy as np
 import numpy.typing as npt
 
 from node.host.array_cache import Array
 from protocol.data.precision import FLOAT64_NOISE, MAX_OFFSET_DEVIATIONS
 
-T = TypeVar("T", bound=np.generic)
-
 MAX_INSPECTED = 1000
 """Rows, and numbers of a row, that are inspected."""
 
 
-def spread(rows: npt.NDArray[T], at_most: int = MAX_INSPECTED) -> npt.NDArray[T]:
+def spread[T: np.generic](rows: npt.NDArray[T], at_most: int = MAX_INSPECTED) -> npt.NDArray[T]:
     """Return some rows at even distances."""
     return rows[:: max(1, -(-len(rows) // at_most))]
 

@@ -24,5 +24,5 @@ def parse_lists(column: pa.ChunkedArray) -> pa.Array | None:
             else:
                 return None
         return pa.array(rows) if any(rows) else None
-    except (ValueError, RecursionError, pa.ArrowException):
+    except ValueError, RecursionError, pa.ArrowException:
         return None

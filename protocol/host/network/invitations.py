@@ -90,7 +90,7 @@ class SecretFile(BaseModel):
                 content = json.loads(opened.read(MAX_FILE_BYTES))
         except OSError as error:
             raise BadInput(f"{file}: cannot be read ({error.strerror}); {cls.REMEDY}") from error
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             content = None
         if not isinstance(content, dict) or content.get("kind") not in _KINDS:
             raise BadInput(f"{file}: is damaged, or not a {cls.KIND}; {cls.REMEDY}")

@@ -70,7 +70,7 @@ def has_no_coordinator(file: Path) -> bool:
     try:
         with file.open("rb") as opened:
             content = json.loads(opened.read(MAX_FILE_BYTES))
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return False
     return isinstance(content, dict) and content.get("kind") == PEER_INVITATION
 

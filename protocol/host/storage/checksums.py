@@ -28,7 +28,7 @@ def is_intact(file: Path) -> bool:
         with safe_open(file, framework="numpy") as opened:
             stored = (opened.metadata() or {}).get("crc32")
         return stored is None or stored == _compute(file)[1]
-    except (OSError, SafetensorError):
+    except OSError, SafetensorError:
         return False
 
 

@@ -8,11 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from protocol.errors import BadInput
-
-T = TypeVar("T")
 
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
 """Errors of a file system without locks, such as Lustre unless it is mounted with `flock`."""
@@ -49,20 +46,20 @@ def require_small(file: Path, remedy: str, max_bytes: float = MAX_SMALL_BYTES) -
     """Raise BadInput if a file is too large to be read whole. Its reader reports any other problem."""
     try:
         num_bytes = file.stat().st_size
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     if num_bytes > max_bytes:
         raise BadInput(f"{file}: has {num_bytes:,} bytes, but the limit is {max_bytes:,}; {remedy}")
 
 
-def read_stored(
+def read_stored[T](
     file: Path, parse: Callable[[bytes], T], remedy: str, *, max_bytes: float = MAX_SMALL_BYTES
 ) -> T | None:
     """Return what a small file contains; None without the file. Raises BadInput, with a remedy for damage."""
     require_small(file, remedy, max_bytes)
     try:
         return parse(file.read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise BadInput(f"{file}: cannot be read ({error.strerror})") from error

@@ -47,7 +47,7 @@ def stand_in_for_account() -> None:
             os.environ.setdefault("MPLCONFIGDIR", str(_temporary_folder("MPLCONFIGDIR") / "matplotlib"))
     try:
         getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         os.environ["LOGNAME"] = str(os.getuid())
 
 

@@ -25,7 +25,7 @@ def folder(tmp_path):
     """Return an empty folder; skip if its file system cannot have buffers."""
     try:
         os.close(os.open(tmp_path, os.O_TMPFILE | os.O_RDWR))
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         pytest.skip("no files without a name")
     return tmp_path
 

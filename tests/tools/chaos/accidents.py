@@ -70,7 +70,7 @@ class AccidentPlan:
                 os.kill(run.pids()[self.device], self.signal)
                 hold.release()
                 code, _, stderr = run.finish()
-            except (subprocess.TimeoutExpired, pytest.fail.Exception):
+            except subprocess.TimeoutExpired, pytest.fail.Exception:
                 (folder / "stacks.txt").write_text(stacks())
                 return "hangs"
         (folder / "stderr.txt").write_text(stderr)

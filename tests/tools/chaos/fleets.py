@@ -188,7 +188,7 @@ class FleetPlan:
                     fleet.run_until_all_exchange(RECOVERY_WALL_S)
                 stage = "at the end"
                 self._finish(fleet)
-            except (subprocess.TimeoutExpired, pytest.fail.Exception):
+            except subprocess.TimeoutExpired, pytest.fail.Exception:
                 (folder / "stacks.txt").write_text(stacks())
                 return f"hangs {stage}; sites without frames: {fleet.cut_off(0)}"
             return next(self._losses(fleet), "")

@@ -188,7 +188,7 @@ class OneHostPlan:
                     process = begin("resume", out)
                 _, stderr = process.communicate(timeout=HANG_WALL_S)
                 wait_until(lambda: not session(process) and not session(first))  # all end by themselves
-            except (subprocess.TimeoutExpired, pytest.fail.Exception):
+            except subprocess.TimeoutExpired, pytest.fail.Exception:
                 (folder / "stacks.txt").write_text(stacks())
                 return "hangs"
         if process.returncode:

@@ -79,7 +79,7 @@ class PeerPlan(FleetPlan):
                 peers.release()
                 for site in peers.sites:
                     site.finish(RECOVERY_WALL_S)
-            except (subprocess.TimeoutExpired, pytest.fail.Exception):
+            except subprocess.TimeoutExpired, pytest.fail.Exception:
                 (folder / "stacks.txt").write_text(stacks())
                 return f"hangs {stage}; sites without frames: {peers.cut_off(0)}"
             return next(self._losses(peers), "")

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from node.aggregation.gossip.asynchronous.changing_exchange import AsyncChangingExchange
 from node.aggregation.gossip.asynchronous.changing_inbox import AsyncChangingInbox
@@ -19,8 +18,6 @@ from protocol.link.access.medium_access import Access
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.frame import MODULATION_NUMBER, Kind
 from protocol.wire.messages.from_coordinator import Start, Welcome
-
-InboxT = TypeVar("InboxT", bound=AsyncInbox)
 
 
 def meet_asynchronously(
@@ -43,7 +40,9 @@ def meet_asynchronously(
     return peers, create_exchange
 
 
-def _inbox(kind: type[InboxT], welcome: Welcome, start: Start, layout: Layout, access: Access) -> InboxT:
+def _inbox[InboxT: AsyncInbox](
+    kind: type[InboxT], welcome: Welcome, start: Start, layout: Layout, access: Access
+) -> InboxT:
     experiment = welcome.experiment
     frames = PartFormat({Kind.PARAMETERS: layout.payload_bytes}, layout, access.modulations)
     airtimes_s = {MODULATION_NUMBER[m]: access.frame_airtime_s(layout, m) for m in access.modulations}

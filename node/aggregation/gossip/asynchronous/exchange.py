@@ -5,7 +5,6 @@ The channel is drawn for the sender's round, so the result does not depend on wh
 """
 
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 import torch
 
@@ -25,8 +24,6 @@ from protocol.link.budgets import max_energy
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import DeviceStats
 
-InboxT = TypeVar("InboxT", bound=AsyncInbox)
-
 
 @dataclass(frozen=True)
 class NeighbourModel:
@@ -38,7 +35,7 @@ class NeighbourModel:
     sent_air_s: float
 
 
-class AsyncExchange(Generic[InboxT]):
+class AsyncExchange[InboxT: AsyncInbox]:
     """Exchanges parameters with the neighbours without synchronising rounds, throughout the run."""
 
     mean_stats = DeviceStats()
