@@ -14,7 +14,7 @@ pytestmark = pytest.mark.processes
 # Both papers' comparisons, with few rounds, few seeds and few arms.
 TINY = """\
 from dataclasses import replace
-from hearsay.papers import papers
+from hearsay.papers import reproduce
 from hearsay.papers.comparisons.p1.adaptive import adaptive_against_fixed, adaptive_over_schemes
 from hearsay.papers.comparisons.p2.analog import analog_over_snr
 from hearsay.papers.comparisons.p2.bounds import gradients_against_bounds
@@ -60,12 +60,12 @@ def p2():
         shortened(split, {"budget.joules": 0.2}),
     )
 
-papers.PAPERS = {
-    "p1": replace(papers.PAPERS["p1"], quick=p1), "p2": replace(papers.PAPERS["p2"], quick=p2)
+reproduce.PAPERS = {
+    "p1": replace(reproduce.PAPERS["p1"], quick=p1), "p2": replace(reproduce.PAPERS["p2"], quick=p2)
 }
 """
 ONE_COMPARISON = """\
-papers.PAPERS["p1"] = replace(papers.PAPERS["p1"], quick=lambda: p1()[-1:])
+reproduce.PAPERS["p1"] = replace(reproduce.PAPERS["p1"], quick=lambda: p1()[-1:])
 """
 
 

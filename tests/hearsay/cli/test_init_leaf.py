@@ -1,6 +1,5 @@
 """`hearsay init --data` for the data sets of the field: LEAF's folders, and formats that need a function."""
 
-import json
 import re
 from pathlib import Path
 
@@ -12,25 +11,14 @@ from node.commands.describe import describe
 from node.workloads.data.datasets import open_all
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
+from tests.support.leaf import SIZES, write_leaf
 
-SIZES = [1, 3, 20, 24, 40, 60, 9, 9, 9, 9, 9, 9]
 GUIDE = Path(__file__).parents[3] / "docs" / "data.md"
 
 
 @pytest.fixture(autouse=True)
 def in_this_process(monkeypatch):
     monkeypatch.setattr(table.questions, "describe", describe)
-
-
-def write_leaf(folder, splits=("train", "test"), sample=lambda rng: rng.normal(size=4).tolist()):
-    rng = np.random.default_rng(1)
-    for split in splits:
-        users = {
-            f"u{k:02}": {"x": [sample(rng) for _ in range(size)], "y": [row % 2 for row in range(size)]}
-            for k, size in enumerate(SIZES)
-        }
-        (folder / split).mkdir(parents=True)
-        (folder / split / "all.json").write_text(json.dumps({"users": list(users), "user_data": users}))
 
 
 def initialised(data, folder, *overrides):

@@ -1,5 +1,6 @@
 """Payloads in shared memory: read in place, reused only once released, and refused if they are none."""
 
+import ctypes
 import fcntl
 import os
 import resource
@@ -215,10 +216,14 @@ def test_no_shared_memory_left(three, capsys):
         assert not is_in_place(deliver(three[0], three[1], 1, buffers[0]), buffers[0])
 
 
-def memory_file(*, name="hearsay", seals=fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW, size=TABLE_BYTES + LARGE):
-    descriptor = os.memfd_create(name, os.MFD_ALLOW_SEALING)
+# The values of Linux, which the Pythons of conda and uv lack.
+MFD_ALLOW_SEALING, F_ADD_SEALS, F_SEAL_SHRINK, F_SEAL_GROW = 2, 1033, 2, 4
+
+
+def memory_file(*, name="hearsay", seals=F_SEAL_SHRINK | F_SEAL_GROW, size=TABLE_BYTES + LARGE):
+    descriptor = ctypes.CDLL(None).memfd_create(name.encode(), MFD_ALLOW_SEALING)
     os.ftruncate(descriptor, size)
-    fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, seals)
+    fcntl.fcntl(descriptor, F_ADD_SEALS, seals)
     return descriptor
 
 
@@ -226,8 +231,8 @@ def memory_file(*, name="hearsay", seals=fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW
     "fault",
     [
         {"name": "other"},
-        {"seals": fcntl.F_SEAL_SHRINK},  # could grow: its size would be no size
-        {"seals": fcntl.F_SEAL_GROW},  # could shrink: SIGBUS
+        {"seals": F_SEAL_SHRINK},  # could grow: its size would be no size
+        {"seals": F_SEAL_GROW},  # could shrink: SIGBUS
         {"size": TABLE_BYTES + LARGE - 1},
         {"token": b"x" * 16},
         {"receiver": MAX_RECEIVERS},

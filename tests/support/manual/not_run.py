@@ -17,11 +17,8 @@ NOT_RUN = {
     "README.md": {
         "make demo": ["the stage `readme` of .ci/run runs it"],
         "make test": ["the stage `readme` of .ci/run runs it"],
-        "docker compose up": [
-            "Docker",
-            f"{DOCKER}::test_cluster_of_a_checkout",
-            f"{DOCKER}::test_table_and_component_stop_and_resume",
-        ],
+        "\ndocker compose up": ["Docker", f"{DOCKER}::test_cluster_of_a_checkout"],
+        "NODES=4": ["Docker", f"{DOCKER}::test_cluster_of_a_checkout"],
         "resources.gpus=[0, 1]": ["GPUs", f"{GPU_RUNS}::test_run_on_gpus_matches_cpu"],
     },
     "docs/bench-reference.md": {

@@ -21,6 +21,7 @@ from PIL import Image
 
 from tests.support import pretrained
 from tests.support.dictionaries import FIELDS, patients, write_dictionary, write_rows
+from tests.support.leaf import write_leaf
 from tests.support.manual.pages import text_of
 from tests.support.manual.paper_table import check_table
 from tests.support.runs import RUN_WALL_S, wait_until
@@ -171,6 +172,14 @@ def go_to_the_second_hospital(reader, line):
 def have_new_patients(reader, line):
     rows = [{name: row[name] for name in ("age", "level", "ward")} for row in patients(9)]
     write_rows(Path("patients.csv"), rows)
+
+
+# docs/data.md
+
+
+@before("docs/data.md", "--data leaf/")
+def have_a_data_set_of_leaf(reader, line):
+    write_leaf(Path("leaf/data/femnist/data"))
 
 
 # docs/docker.md
