@@ -186,11 +186,13 @@ $(FLOWER)/installed: benchmarks/flower-requirements.txt | $(VENV)/node.installed
 	$(BIN)/python -c '$(PRINT_PACKAGES)' > "$$($(FLOWER)/bin/python -c '$(PRINT_PACKAGES)')/hearsay.pth"
 	touch $@
 
-# pip finds Hearsay's packages here, and so installs no second torch.
+# pip finds Hearsay's packages here, and so installs no second torch. pfl and Decent-DP declare only older
+# Pythons. torchft has no wheel for this one and is built with Rust; without it, the other benchmarks still run.
 $(PEERS)/installed: benchmarks/peers-requirements.txt | $(VENV)/node.installed
 	$(BIN)/python -m venv --clear $(PEERS)
 	$(BIN)/python -c '$(PRINT_PACKAGES)' > "$$($(PEERS)/bin/python -c '$(PRINT_PACKAGES)')/hearsay.pth"
-	$(PEERS)/bin/pip install --no-warn-conflicts --requirement $<
+	$(PEERS)/bin/pip install --no-warn-conflicts --ignore-requires-python --requirement $<
+	-$(PEERS)/bin/pip install --no-warn-conflicts torchft==0.2.0
 	touch $@
 
 # Like that of the peers, this environment sees the first one, which stays as CI installs it.
