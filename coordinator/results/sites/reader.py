@@ -13,6 +13,7 @@ from coordinator.results.log.events import Scheduled, sum_by_way
 from coordinator.results.sites.log_format import LOG_FORMAT, PROCESS_FILES, SETUP, Header, Trimmed
 from coordinator.results.sites.ranks import join_reports, join_samples
 from protocol.errors import BadInput
+from protocol.host.storage.files import is_file
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.stored.rank import Rank, read_rank, run_of_rank
 from protocol.stored.site import SITE, SITE_LOG
@@ -142,7 +143,7 @@ def _why_no_site(folder: Path) -> str:
     try:
         if not folder.is_dir():
             return "no such folder; name the folders of the sites, or one that contains them"
-        if (folder / SITE).is_file():
+        if is_file(folder / SITE):
             return f"has no {SITE_LOG}; if its run had a coordinator, name that run folder, else {COPY_AGAIN}"
         if (folder / EXPERIMENT).is_file():
             return "is a run already; only folders of sites without a coordinator are merged"

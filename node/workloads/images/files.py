@@ -16,6 +16,7 @@ from node.workloads.images.cifar import pickle_to_records, write_records
 from node.workloads.images.idx import write_idx
 from protocol.errors import BadInput
 from protocol.host.storage.cache import cache_folder, folder_named_by
+from protocol.host.storage.files import is_file
 
 _UNPACKERS: dict[str, Callable[[Path], BufferedIOBase]] = {".gz": gzip.open, ".xz": lzma.open}
 _UNREADABLE = (OSError, ValueError, EOFError, zlib.error, lzma.LZMAError, tarfile.TarError)
@@ -42,7 +43,7 @@ def find(image_set: ImageSet, folder: Path) -> dict[str, Path]:
     try:
         if image_set.archive:
             for place in places:
-                if (place / image_set.archive).is_file():
+                if is_file(place / image_set.archive):
                     return {part.name: place / image_set.archive for part in image_set.parts}
             places += [place / image_set.archive_folder for place in places]
         places += [folder / name for name in image_set.torchvision_folders]
@@ -51,7 +52,7 @@ def find(image_set: ImageSet, folder: Path) -> dict[str, Path]:
             there = [place / (part.name + suffix) for place in places for suffix in ("", *_UNPACKERS)]
             if part.pickle_md5:
                 there += [folder / image_set.pickle_folder / part.pickle, folder / part.pickle]
-            if file := next((file for file in there if file.is_file()), None):
+            if file := next((file for file in there if is_file(file)), None):
                 files[part.name] = file
         if missing(image_set, files) and (splits := hugging_face.find_splits(image_set.name, folder)):
             by_split = {"train": image_set.train, "test": image_set.test}

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from stat import S_ISREG
 
 from protocol.errors import BadInput
 
@@ -40,6 +41,14 @@ def atomic_file(file: Path, *, flushed: bool = False) -> Iterator[Path]:
             flush(file.parent)
     finally:
         draft.unlink(missing_ok=True)
+
+
+def is_file(path: Path) -> bool:
+    """Return whether a file exists. Unlike `Path.is_file`, this raises OSError if its folder is closed."""
+    try:
+        return S_ISREG(path.stat().st_mode)
+    except FileNotFoundError, NotADirectoryError:
+        return False
 
 
 def require_small(file: Path, remedy: str, max_bytes: float = MAX_SMALL_BYTES) -> None:
