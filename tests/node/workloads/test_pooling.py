@@ -63,16 +63,13 @@ def test_gradients_of_each_sample():
     assert torch.equal(ours, torchs)
 
 
-@pytest.mark.filterwarnings("ignore:.*torch.jit.*deprecated")
 @pytest.mark.parametrize(
     "graph_of",
     [
-        lambda layer, x: torch.jit.script(layer).graph,
-        lambda layer, x: torch.jit.trace(layer, x).graph,
         lambda layer, x: torch.fx.symbolic_trace(layer).graph,
         lambda layer, x: torch.export.export(layer, (x,)).graph,
     ],
-    ids=["script", "trace", "fx", "export"],
+    ids=["fx", "export"],
 )
 def test_exported_graphs_have_torchs_operation(graph_of):
     graph = str(graph_of(MaxPool2d(), images(2, 3, 4, 4)))
