@@ -19,17 +19,14 @@ from stat import S_IXOTH
 
 ENVIRONMENT = Path("/opt/hearsay")
 PACKAGES = ENVIRONMENT / "lib" / f"python{sys.version_info.major}.{sys.version_info.minor}" / "site-packages"
+PIP = (str(ENVIRONMENT / "bin/python"), "-m", "pip")
 PROJECT = Path("/project")
-OLDEST_NUMPY = "1.26"
-"""Older than in pyproject.toml, where a newer pyarrow could come with it."""
-WITH_NUMPY_1 = "pyarrow<26"
-"""Later versions need NumPy 2, but do not declare it."""
 IMAGE = os.environ.get("BASE_IMAGE", "the base image")
 
 
 def release(version: str) -> tuple[int, ...]:
-    """Return major and minor version."""
-    return tuple(int(number) for number in re.findall(r"\d+", version)[:2])
+    """Return major, minor and patch version."""
+    return tuple(int(number) for number in re.findall(r"\d+", version)[:3])
 
 
 def kept_version(name: str, oldest: str) -> str:
@@ -40,7 +37,7 @@ def kept_version(name: str, oldest: str) -> str:
         return ""
     if release(found.version) < release(oldest):
         sys.exit(f"hearsay: {IMAGE} has {name} {found.version}; use a base image with {oldest} or newer")
-    if re.match(rf"{re.escape(oldest)}\.0\.?(a|b|rc|dev)", found.version):  # pip ranks it below the release
+    if re.match(rf"{re.escape(oldest)}(\.0)?\.?(a|b|rc|dev)", found.version):  # pip ranks it lower
         sys.exit(f"hearsay: {IMAGE} has the preview {name} {found.version}; use a newer base image")
     require_readable(Path(str(found.locate_file(""))))
     return found.version
@@ -60,9 +57,15 @@ def create_environment() -> None:
     (PACKAGES / "base-image.pth").write_text("".join(lines), encoding="utf-8")
 
 
+def has_local_torch() -> bool:
+    """Say whether the build context `wheels` has a torch for this Python."""
+    query = ["index", "versions", "--pre", "--no-index", "--find-links=/wheels", "torch"]
+    return subprocess.run([*PIP, *query], capture_output=True).returncode == 0  # noqa: S603
+
+
 def install(*arguments: str) -> None:
     """Run pip in the environment, without the image's pins, which are for its own set of packages."""
-    command = [str(ENVIRONMENT / "bin/python"), "-m", "pip", "install", "--find-links=/wheels", *arguments]
+    command = [*PIP, "install", "--find-links=/wheels", *arguments]
     variables = {name: value for name, value in os.environ.items() if name != "PIP_CONSTRAINT"}
     if code := subprocess.call(command, cwd=PROJECT, env=variables):  # noqa: S603
         sys.exit(code)
@@ -73,12 +76,9 @@ def main() -> None:
     project = tomllib.loads(Path("/lists/pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = ["node", "privacy", *" ".join(sys.argv[1:]).replace(",", " ").split()]
     needed = [*project["dependencies"], *(one for x in extras for one in project["optional-dependencies"][x])]
-    [torch] = (one for one in needed if one.startswith("torch>="))
-    oldest = {"torch": torch.removeprefix("torch>="), "numpy": OLDEST_NUMPY}
+    oldest = dict(one.split(">=") for one in needed if one.startswith(("torch>=", "numpy>=")))
     kept = {name: version for name in oldest if (version := kept_version(name, oldest[name]))}
     pins = [f"{name}=={version}" for name, version in kept.items()]
-    if kept.get("numpy", "").startswith("1."):
-        pins.append(WITH_NUMPY_1)
     (PROJECT / "kept.txt").write_text("\n".join(pins), encoding="utf-8")
     needed = [one for one in needed if one.partition(">=")[0] not in kept]
     create_environment()
@@ -87,7 +87,8 @@ def main() -> None:
     index = os.environ.get("TORCH_INDEX", "")
     options = ["--constraint=kept.txt"]
     if "torch" not in kept:
-        if any(Path("/wheels").glob("torch-*.whl")):
+        torch = f"torch>={oldest['torch']}"
+        if has_local_torch():
             install("--no-index", "--no-deps", "--requirement=torch.txt", torch)
         elif index:
             install(f"--index-url={index}", *options, "--requirement=torch.txt", torch)

@@ -23,7 +23,6 @@ import numpy as np
 import numpy.typing as npt
 
 from protocol.arrays import Bytes, Floats
-from protocol.numpy_versions import count_set_bits
 from protocol.wire.codecs.codec import Layout, Selection
 
 Counts = npt.NDArray[np.int64]
@@ -128,7 +127,7 @@ def draw_flips(counts: Counts, packet_bits: Counts, rng: np.random.Generator, *,
         bit = rng.integers(packet_bits[row])
         positions = row * flips.shape[1] + (bit >> 3)
         np.bitwise_or.at(flips.reshape(-1), positions, np.uint8(1) << (bit & 7).astype(np.uint8))
-        missing = counts - count_set_bits(words)
+        missing = counts - np.bitwise_count(words).sum(axis=1, dtype=np.int64)
     return flips
 
 

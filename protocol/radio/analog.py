@@ -21,7 +21,6 @@ import numpy as np
 
 from protocol.arrays import Float32s, Floats
 from protocol.experiment.sections.radio import Analog
-from protocol.numpy_versions import trapezoid
 from protocol.theory.fading_distributions import Fading, equally_likely_gains
 
 NO_PATH_SNR = 1e-20
@@ -116,7 +115,7 @@ def mean_noise_energy(needs: Floats, fading: Fading, *, gain_threshold: float) -
     )
     exceed = np.searchsorted(gains, needs[:, None] / levels, side="right") / len(gains) - silent
     largest_exceeds = 1 - np.prod(1 - exceed.clip(min=0), axis=0)
-    return float(levels[0] * largest_exceeds[0] + trapezoid(largest_exceeds, levels))
+    return float(levels[0] * largest_exceeds[0] + np.trapezoid(largest_exceeds, levels))
 
 
 def superpose_(out: Float32s, signals: Sequence[Signal[Float32s] | Scaled[Float32s]]) -> None:

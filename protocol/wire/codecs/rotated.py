@@ -19,7 +19,6 @@ import numpy as np
 
 from protocol.arrays import Bytes, Float32s
 from protocol.errors import BadInput
-from protocol.numpy_versions import squared_norms
 from protocol.wire.codecs.differences import STAMP_BYTES, DifferenceLayout, Drawn
 
 BLOCK_VALUES = 256
@@ -128,7 +127,7 @@ class RotatedLayout(DifferenceLayout):
                 given = x[values]
                 np.subtract(given, memory[values][: len(given)], out=d.reshape(-1)[: len(given)])
                 d.reshape(-1)[len(given) :] = 0
-                rms = np.sqrt(squared_norms(d)) / _SIDE
+                rms = np.sqrt(np.vecdot(d, d)) / _SIDE
                 step = rms * np.float32(STEP_OVER_RMS[self.bits] / 32)
                 scales[blocks] = _to_bfloat16(np.asarray(step, dtype=np.float32))
                 d *= drawn[: len(d)]
