@@ -9,7 +9,7 @@ ARG BASE_IMAGE=scratch
 
 FROM scratch AS wheels
 
-FROM python:3.11-slim AS base
+FROM python:3.14-slim AS base
 # PYTHONSAFEPATH: files in the working directory cannot hide modules.
 ENV PYTHONSAFEPATH=1 PYTHONUTF8=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 PATH=/opt/hearsay/bin:$PATH
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
@@ -21,10 +21,14 @@ COPY constraints.txt pyproject.toml docker/requirements.py docker/strip.sh ./
 RUN python3 -c "import json, tomllib; print(json.dumps(tomllib.load(open('pyproject.toml', 'rb'))['project']))" > project.json \
     && rm pyproject.toml && chmod 644 ./*
 
+# The images are built on the stages that install their packages: a copy of torch for CUDA would take 5 GB more.
 FROM base AS environment
 # Index of packages, if not pip's default.
 ARG PIP_INDEX_URL
-RUN python3 -m venv /opt/hearsay
+# The pip of the base installs into the virtual environment.
+ARG PIP_PYTHON=/opt/hearsay/bin/python
+RUN python3 -m venv --without-pip /opt/hearsay \
+    && useradd --system --uid 10001 --no-create-home hearsay && install -d -o hearsay /runs
 WORKDIR /lists
 COPY --from=lists /lists .
 
@@ -36,12 +40,7 @@ COPY . /src
 RUN pip install --no-deps --no-build-isolation --root /layer /src \
     && install -D -m 644 /src/docker/entrypoint.py /layer/usr/local/bin/entrypoint.py
 
-FROM environment AS packages
-RUN --mount=type=bind,from=wheels,target=/wheels \
-    python requirements.py > requirements.txt \
-    && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt
-
-FROM packages AS packages-coordinator
+FROM environment AS packages-coordinator
 # Extras of sinks, separated by commas, such as tensorboard.
 ARG EXTRAS=""
 RUN --mount=type=bind,from=wheels,target=/wheels \
@@ -49,16 +48,18 @@ RUN --mount=type=bind,from=wheels,target=/wheels \
     && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt \
     && sh strip.sh
 
-FROM packages AS packages-node
+FROM environment AS packages-node
 # Empty: pip's default index, whose torch is built for CUDA.
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
-# The version is that of constraints.txt, or of the local wheel.
+# The version is that of a local wheel for this Python, or else that of constraints.txt.
 # The next step installs its dependencies, since the index of torch has only some of their versions.
 # hadolint ignore=DL3013
 RUN --mount=type=bind,from=wheels,target=/wheels \
-    if ls /wheels/torch-*.whl >/dev/null 2>&1; \
+    if pip index versions --pre --no-index --find-links /wheels torch 2>/dev/null; \
     then pip install --no-index --find-links /wheels --no-deps torch; \
-    else pip install ${TORCH_INDEX:+"--index-url=$TORCH_INDEX"} --constraint constraints.txt --no-deps torch; fi
+    else pip install ${TORCH_INDEX:+"--index-url=$TORCH_INDEX"} --constraint constraints.txt --no-deps torch; fi \
+    && sed -i /^torch==/d constraints.txt \
+    && rm -rf "$(python -c "import sysconfig; print(sysconfig.get_path('purelib'))")/torch/include"
 # Further extras, separated by commas, such as pretrained.
 ARG EXTRAS=""
 RUN --mount=type=bind,from=wheels,target=/wheels \
@@ -66,32 +67,32 @@ RUN --mount=type=bind,from=wheels,target=/wheels \
     && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt \
     && sh strip.sh
 
-FROM base AS runtime
-# Folders for caches, which any user can write. On GPUs, torch would compile some operators with Triton,
-# which needs a C compiler.
-ENV HOME=/tmp MPLCONFIGDIR=/tmp/matplotlib TORCH_DISABLE_NATIVE_JIT=1
-RUN useradd --system --uid 10001 --no-create-home hearsay && install -d -o hearsay /runs
+FROM packages-coordinator AS coordinator
+# Folders for caches, which any user can write.
+ENV HOME=/tmp MPLCONFIGDIR=/tmp/matplotlib
 WORKDIR /
 VOLUME /runs
 ENTRYPOINT ["python3", "/usr/local/bin/entrypoint.py"]
-
-FROM runtime AS runtime-node
-# GKE mounts the driver of the GPUs there.
-ENV LD_LIBRARY_PATH=/usr/local/nvidia/lib64
-COPY --from=packages-node /opt/hearsay /opt/hearsay
-CMD ["python", "-m", "node", "--help"]
-
-FROM runtime AS coordinator
-COPY --from=packages-coordinator /opt/hearsay /opt/hearsay
 COPY --from=hearsay /layer /
 USER 10001
 CMD ["hearsay", "--help"]
 
+FROM packages-node AS runtime-node
+ENV HOME=/tmp MPLCONFIGDIR=/tmp/matplotlib
+# On GPUs, torch would compile some operators with Triton, which needs a C compiler.
+ENV TORCH_DISABLE_NATIVE_JIT=1
+# GKE mounts the driver of the GPUs there.
+ENV LD_LIBRARY_PATH=/usr/local/nvidia/lib64
+WORKDIR /
+VOLUME /runs
+ENTRYPOINT ["python3", "/usr/local/bin/entrypoint.py"]
+CMD ["python", "-m", "node", "--help"]
+
 FROM runtime-node AS project
 ARG PIP_INDEX_URL
+ARG PIP_PYTHON=/opt/hearsay/bin/python
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 RUN --mount=type=bind,from=wheels,target=/wheels \
-    --mount=type=bind,from=lists,source=/lists,target=/lists \
     --mount=type=bind,source=project,target=/project,rw \
     --mount=type=bind,source=docker/install-project.sh,target=/install-project.sh \
     sh /install-project.sh
@@ -108,8 +109,8 @@ ARG EXTRAS=""
 ENV PYTHONSAFEPATH=1 PYTHONUTF8=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 WORKDIR /
-RUN python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
-    || { echo "hearsay: $BASE_IMAGE has $(python3 -V 2>/dev/null || echo no python3); use a base image with Python 3.11 or newer"; exit 1; }
+RUN python3 -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null \
+    || { echo "hearsay: $BASE_IMAGE has $(python3 -V 2>/dev/null || echo no python3); use a base image with Python 3.14 or newer"; exit 1; }
 RUN --mount=type=bind,from=wheels,target=/wheels \
     --mount=type=bind,source=pyproject.toml,target=/lists/pyproject.toml \
     --mount=type=bind,source=docker/on_base.py,target=/lists/on_base.py \

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Add the packages of /project/requirements.txt to /opt/hearsay, whose own pip was removed by strip.sh.
+# Add the packages of /project/requirements.txt to /opt/hearsay, which the Dockerfile names in PIP_PYTHON.
 set -eu
 packages=$(python -c "import sysconfig; print(sysconfig.get_path('purelib'))")
 
@@ -17,7 +17,7 @@ printf 'Metadata-Version: 2.1\nName: hearsay\nVersion: %s\n' "$version" >"$packa
 rm -r "$packages"/plotly-*.dist-info
 
 # Packages such as torchvision must be built for the same CPU or CUDA version as torch.
-if [ -n "$TORCH_INDEX" ] && ! ls /wheels/torch-*.whl >/dev/null 2>&1; then
+if [ -n "$TORCH_INDEX" ] && ! pip index versions --pre --no-index --find-links /wheels torch >/dev/null 2>&1; then
     export PIP_EXTRA_INDEX_URL="$TORCH_INDEX"
 fi
 
@@ -27,8 +27,7 @@ if grep -q 'git+' requirements.txt; then
     apt-get install -qq --yes --no-install-recommends git ca-certificates
     rm -rf /var/lib/apt/lists/*
 fi
-/usr/local/bin/python3 -m pip --python /opt/hearsay/bin/python install \
-    --find-links /wheels --constraint /tmp/kept.txt --requirement requirements.txt torch
+pip install --find-links /wheels --constraint /tmp/kept.txt --requirement requirements.txt torch
 install -m 644 installed-from.json /opt/hearsay
 
 # /tmp is the home folder of the containers' user, who could not write into root's caches there.

@@ -6,7 +6,6 @@ find /opt/hearsay -type d -name tests -prune -exec rm -rf {} +
 find /opt/hearsay -name "_yaml*.so" -delete
 find "$packages/fontTools" \( -name "*.c" -o -name "*.so" \) -delete  # each is also there in Python
 # The images have neither a compiler nor a type checker.
-rm -rf "$packages/torch/include"
 find "$packages/numpy" "$packages/scipy" "$packages/matplotlib" -type f -regex '.*\.\(pyi\|pyx\|pxd\|h\|a\)' -delete
 rm -rf "$packages/matplotlib/mpl-data/sample_data"
 # Of these hundreds of modules, a traceback imports one.
@@ -16,7 +15,7 @@ rm -rf "$packages/pygments/lexers/__pycache__"
 
 # Of imagecodecs, only the codecs of PNG and of the usual TIFF files stay, with the libraries that they load.
 if [ -d "$packages/imagecodecs.libs" ]; then
-    find "$packages/imagecodecs" -name "*.so" | grep -Ev '/_(shared[a-z_]*|imcd|png|zlib|deflate|zstd|lzma|lerc|jpeg8|ljpeg)\.' | xargs rm
+    find "$packages/imagecodecs" -name "*.so" | grep -Ev '/_(shared[a-z_]*|imcd|png|zlib|deflate|zstd|lzma|lerc|jpeg|ljpeg)\.' | xargs rm
     loaded=$(ldd "$packages"/imagecodecs/*.so)
     for library in "$packages"/imagecodecs.libs/*; do
         case "$loaded" in *"${library##*/}"*) ;; *) rm "$library" ;; esac
@@ -33,4 +32,4 @@ mv /tmp/METADATA "$about/"
 mv /tmp/plotly.min.js.gz "$packages/plotly/package_data/"
 [ -d "$packages/sklearn" ] || pip uninstall --yes narwhals  # which only plotly and scikit-learn need
 
-pip uninstall --yes pip setuptools
+[ ! -d "$packages/setuptools" ] || pip uninstall --yes setuptools  # which torch needs only to compile

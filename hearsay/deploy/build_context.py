@@ -10,8 +10,6 @@ from hashlib import sha256
 from importlib.metadata import distribution
 from pathlib import Path
 
-from packaging.requirements import Requirement
-
 from hearsay.deploy.compose_input import ComposeInput, in_container
 from hearsay.deploy.images import node_image, script_extras, setting_extras
 from hearsay.deploy.rendered import INSTALLED_FROM, fingerprint
@@ -24,13 +22,11 @@ from protocol.host.notes import note
 
 FOLDER = ".hearsay"
 """Lies beside the Compose files, and has a context for each."""
-IMAGE_PYTHON = "3.11"
-"""As in docker/Dockerfile."""
 _SOURCES = {
     **{PACKAGES / name: ("**/*",) for name in ("hearsay", "node", "coordinator", "protocol")},
     EXAMPLES: ("**/*",),
     EXPERIMENTS: ("**/*.py", "**/*.toml", "larger-*.jsonl"),  # not the data that users put beside these
-    DOCS: ("*.md", "papers/*.md", "rules/*.md"),
+    DOCS: ("*.md", "papers/*.md", "rules/*.md", "developers/benchmarks.md", "developers/ns3.md"),
 }
 """The folders of the source tree that the image needs, as in docker/Dockerfile.dockerignore."""
 _LEFT_OUT = {"__pycache__", "bundled", "runs", FOLDER}
@@ -101,12 +97,8 @@ class BuildContext:
 
 def torch_version() -> str:
     """Return the version of torch that the image installs."""
-    pins = (
-        Requirement(line) for line in _build_file("constraints.txt").splitlines() if line[:7] == "torch=="
-    )
-    python = {"python_version": IMAGE_PYTHON}
-    [pin] = (one for one in pins if one.marker is None or one.marker.evaluate(python))
-    return str(pin.specifier).removeprefix("==")
+    [pin] = (line for line in _build_file("constraints.txt").splitlines() if line.startswith("torch=="))
+    return pin.removeprefix("torch==")
 
 
 def _find_requirements(experiment: Experiment, source: ComposeInput) -> Path | None:

@@ -30,6 +30,8 @@ def ci(tmp_path):
     """Return a function that runs a copy of the script. Its keyword arguments replace the code of mocks."""
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     (tmp_path / "Makefile").touch()
+    (tmp_path / "tests/tools").mkdir(parents=True)
+    (tmp_path / "tests/tools/python_image.sh").touch(0o755)
     (tmp_path / "README.md").write_text("```sh\nmake demo\nmake test\n```\n")
     folder = tmp_path / ".venv/bin"
     folder.mkdir(parents=True)
@@ -105,3 +107,12 @@ def test_unknown_stage_is_refused(ci, arguments):
     result = ci(*arguments)
     assert (result.returncode, result.stdout) == (2, "")
     assert re.findall(r"^(\w+)  ", result.stderr, re.MULTILINE) == STAGES
+
+
+@pytest.mark.parametrize("images", ["", "python:3.13-slim sha256:12ab"])
+def test_engine_with_a_registry_gets_no_substitute_for_python(tmp_path, images):
+    docker = tmp_path / "docker"
+    docker.write_text(f'#!/bin/sh\n[ "$2" = ls ] && echo "{images}"\n')  # a build would fail
+    docker.chmod(0o755)
+    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    subprocess.run([ROOT / "tests/tools/python_image.sh"], env=variables, check=True, timeout=RUN_WALL_S)

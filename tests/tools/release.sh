@@ -46,7 +46,9 @@ part_tests() {
     make extras || return
     if [ -x "$box" ]; then  # CI runs the other container tests
         markers='(release or optional or gpu) and not docker'
-        "$box" --net "$PWD/.venv/bin/pytest" -m 'docker and release' -rfEs tests/hearsay/deploy | tee -a "$log" || failed=1
+        # As in .ci/run, but a base image has a second copy of torch.
+        TORCH_INDEX=${TORCH_INDEX:-} BOX_SIZE=${BOX_SIZE:-18g} "$box" --net sh -c 'tests/tools/python_image.sh && exec "$@"' - \
+            "$PWD/.venv/bin/pytest" -m 'docker and release' -rfEs tests/hearsay/deploy | tee -a "$log" || failed=1
     fi
     "${pytest[@]}" -m "($markers) and not engines" --numprocesses logical --dist worksteal | tee -a "$log" || failed=1
     return $failed

@@ -1,7 +1,7 @@
 """An unprivileged user builds on an image of their own, as docs/docker.md and docs/bench.md describe.
 
-The image has torch in a virtual environment, NumPy 1.26 and pins for pip, much like NVIDIA's. For another
-Python and torch, set HEARSAY_TEST_BASE_PYTHON to a conda environment with them, outside any home folder.
+The image has torch in a virtual environment, the oldest NumPy and pins for pip, much like NVIDIA's. For
+another Python and torch, set HEARSAY_TEST_BASE_PYTHON to a conda environment outside any home folder.
 """
 
 import json
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.docker, pytest.mark.release, pytest.mark.timeout(BUILD
 WITH_WHEELS = """\
 ARG PIP_INDEX_URL
 RUN --mount=type=bind,from=given,target=/wheels python3 -m venv /opt/lab \\
-    && /opt/lab/bin/pip install --no-cache-dir --no-compile {source} torch=={torch} numpy==1.26.4
+    && /opt/lab/bin/pip install --no-cache-dir --no-compile {source} torch=={torch} numpy==2.3.2
 ENV PATH=/opt/lab/bin:$PATH
 """
 WITH_CONDA = """\
@@ -92,9 +92,10 @@ def base_image(user):
         python = WITH_CONDA.format(prefix=given)
     else:
         given = os.environ.get("PIP_FIND_LINKS")
-        source = "--find-links /wheels" if given else "--extra-index-url https://download.pytorch.org/whl/cpu"
+        index = os.environ.get("TORCH_INDEX", "https://download.pytorch.org/whl/cpu")
+        source = "--find-links /wheels" + f" --extra-index-url {index}" * bool(index)
         python = WITH_WHEELS.format(source=source, torch=version("torch").partition("+")[0])
-    build("lab-base:1", f"FROM scratch AS given\nFROM python:3.11-slim\n{python}{COMMON}", given)
+    build("lab-base:1", f"FROM scratch AS given\nFROM python:3.14-slim\n{python}{COMMON}", given)
     return "lab-base:1"
 
 
@@ -131,23 +132,24 @@ def test_script_on_a_base_image_with_a_mount(user, base_image):
 
 OLD_PYTHON = """\
 WORKDIR /usr/local/bin
-RUN rm python3 && printf '#!/bin/sh\\n[ "$1" = -V ] && echo Python 3.10.12\\n' >python3 && chmod 755 python3
+RUN rm python3 && printf '#!/bin/sh\\n[ "$1" = -V ] && echo Python 3.13.9\\n' >python3 && chmod 755 python3
 """
-OLD_TORCH = """\
-RUN about=$(python3 -c 'import site; print(site.getsitepackages()[0])')/torch-2.5.1.dist-info \\
-    && mkdir -p $about && printf 'Name: torch\\nVersion: 2.5.1\\n' >$about/METADATA
+OLD_PACKAGE = """\
+RUN about=$(python3 -c 'import site; print(site.getsitepackages()[0])')/{0}-{1}.dist-info \\
+    && mkdir -p $about && printf 'Name: {0}\\nVersion: {1}\\n' >$about/METADATA
 """
 
 
 @pytest.mark.parametrize(
     ("change", "line"),
     [
-        (OLD_PYTHON, "old:1 has Python 3.10.12; use a base image with Python 3.11 or newer"),
-        (OLD_TORCH, "old:1 has torch 2.5.1; use a base image with 2.6 or newer"),
+        (OLD_PYTHON, "old:1 has Python 3.13.9; use a base image with Python 3.14 or newer"),
+        (OLD_PACKAGE.format("torch", "2.8.0"), "old:1 has torch 2.8.0; use a base image with 2.9 or newer"),
+        (OLD_PACKAGE.format("numpy", "2.3.1"), "old:1 has numpy 2.3.1; use a base image with 2.3.2 or newer"),
     ],
-    ids=["python", "torch"],
+    ids=["python", "torch", "numpy"],
 )
 def test_too_old_a_base_fails_the_build(user, change, line):
-    build("old:1", f"FROM python:3.11-slim\n{change}")
+    build("old:1", f"FROM python:3.14-slim\n{change}")
     bench = user.start("hearsay bench latency --compose --base-image old:1 -- python train.py")
     assert user.finish(bench, codes=[1]).splitlines()[-1].startswith(f"hearsay: {line}; see ")

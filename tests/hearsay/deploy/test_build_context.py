@@ -16,6 +16,7 @@ from hearsay.deploy.compose import render_compose
 from hearsay.deploy.compose_input import ComposeInput
 from hearsay.deploy.images import parse_base_image
 from hearsay.deploy.rendered import DEVICES, require_current_file
+from hearsay.manual.contents import LISTED
 from protocol.errors import BadInput
 from tests.support import ROOT
 from tests.support.rendering import ALIKE, SURVEY, experiment
@@ -49,7 +50,7 @@ def test_context_builds_the_wheel_of_the_checkout(source, tmp_path):
     build = BuildContext.of(SCRIPTS, source)
     build.write()
     assert code_in_wheel(build.folder) == code_in_wheel(ROOT)
-    assert (build.folder / "docs/docker.md").is_file()
+    assert [page for page in LISTED if not (build.folder / f"docs/{page}.md").is_file()] == []
 
 
 def test_tag_follows_the_packages_and_not_the_script(source, tmp_path):

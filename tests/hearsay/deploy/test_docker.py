@@ -132,17 +132,50 @@ def images(overriding, tmp_path_factory):
     assert built.returncode == 0, built.stdout[-3000:] + built.stderr[-3000:]
 
 
-def test_image_size_and_user(images):
-    for name, limit_bytes, torch in (("hearsay-coordinator", 500e6, False), ("hearsay-node", 1.6e9, True)):
-        assert int(inspect(name, "{{.Size}}")) < limit_bytes
-        assert inspect(name, "{{.Config.User}}") == "10001"
-        look = "import importlib.util as u; print(u.find_spec('torch') is not None)"
-        result = subprocess.run(
-            ["docker", "run", "--rm", name, "python", "-c", look], capture_output=True, text=True, check=True
-        )
-        assert result.stdout.strip() == str(torch)
-        known = "from importlib.metadata import version; version('plotly')"  # as `hearsay doctor` asks
-        subprocess.run(["docker", "run", "--rm", name, "python", "-c", known], check=True)
+def python_in(image, code):
+    """Run Python in a container; return what it prints."""
+    command = ["docker", "run", "--rm", image, "python", "-c", code]
+    return subprocess.check_output(command, text=True, timeout=COMMAND_WALL_S).strip()
+
+
+CPU_TORCH_BYTES = 720e6
+"""The size of torch's build for CPUs in an image, with bytecode and without headers."""
+TORCH_BYTES = """
+from importlib.metadata import distributions
+builds = [d for d in distributions() if d.name == "torch" or d.name.startswith(("nvidia", "cuda", "triton"))]
+files = {file.locate() for one in builds for file in one.files}
+print(sum(file.stat().st_size for file in files if file.exists()))
+"""
+"""Prints the size of torch and of its packages for CUDA, which depends on the build that the user selects."""
+
+
+@pytest.mark.parametrize(
+    ("name", "limit_bytes", "has_torch"),
+    [("hearsay-coordinator", 500e6, False), ("hearsay-node", 1.6e9 - CPU_TORCH_BYTES, True)],
+    ids=["coordinator", "node"],
+)
+def test_image_size_and_user(images, name, limit_bytes, has_torch):
+    torch_bytes = int(python_in(name, TORCH_BYTES))
+    assert (torch_bytes > 0) == has_torch
+    assert int(inspect(name, "{{.Size}}")) - torch_bytes < limit_bytes
+    assert inspect(name, "{{.Config.User}}") == "10001"
+    python_in(name, "from importlib.metadata import version; version('plotly')")  # as `hearsay doctor` asks
+    pages = "from hearsay.manual.contents import LISTED; from protocol.host.bundled import DOCS"
+    assert python_in(name, f"{pages}; print(*(p for p in LISTED if not (DOCS / f'{{p}}.md').exists()))") == ""
+
+
+CODECS = """
+import io, imagecodecs, numpy, tifffile
+pixels = numpy.full((16, 16), 100, numpy.uint8)
+assert (imagecodecs.png_decode(imagecodecs.png_encode(pixels)) == pixels).all()
+for compression in ("lzw", "packbits", "zlib", "zstd", "lzma", "lerc", "jpeg"):
+    tifffile.imwrite(file := io.BytesIO(), pixels, compression=compression)
+    assert (tifffile.imread(io.BytesIO(file.getvalue())) == pixels).all(), compression
+"""
+
+
+def test_node_image_keeps_the_usual_codecs(images):
+    python_in("hearsay-node", CODECS)
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,10 @@ import pytest
 from tests.support import ROOT
 
 
-def publish(index, name, version, requires=()):
+def publish(index, name, version, requires=(), python="py3"):
     """Add an empty wheel to a package index in a folder."""
     stem = f"{name}-{version}"
-    wheel = index / name / f"{stem}-py3-none-any.whl"
+    wheel = index / name / f"{stem}-{python}-none-any.whl"
     wheel.parent.mkdir(parents=True)
     (wheel.parent / "index.html").write_text(f'<a href="{wheel.name}">{wheel.name}</a>')
     metadata = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}"]
@@ -35,7 +35,10 @@ def commands_of(stage):
 
 
 @pytest.mark.processes
-def test_pinned_dependencies_of_torch_come_from_the_main_index(tmp_path):
+@pytest.mark.parametrize(("python", "torch"), [("py2", "2.0+cpu"), ("py3", "1.9")], ids=["index", "wheel"])
+def test_pinned_dependencies_of_torch_come_from_the_main_index(tmp_path, python, torch):
+    """A local wheel of torch replaces the pinned version, unless it is for another Python."""
+    publish(tmp_path / "local", "torch", "1.9", requires=["markupsafe"], python=python)
     publish(tmp_path / "main", "torch", "2.0", requires=["markupsafe"])
     publish(tmp_path / "main", "markupsafe", "3.1")
     publish(tmp_path / "torch", "torch", "2.0+cpu", requires=["markupsafe"])
@@ -45,7 +48,7 @@ def test_pinned_dependencies_of_torch_come_from_the_main_index(tmp_path):
     (tmp_path / "project.json").write_text(json.dumps(project))
     shutil.copy(ROOT / "docker/requirements.py", tmp_path)
     (tmp_path / "strip.sh").touch()
-    (tmp_path / "wheels").mkdir()
+    (tmp_path / "local/torch").rename(tmp_path / "wheels")
     venv.create(tmp_path / "image", with_pip=True)
     variables = {
         "PATH": f"{tmp_path}/image/bin{os.pathsep}{os.defpath}",
@@ -60,4 +63,4 @@ def test_pinned_dependencies_of_torch_come_from_the_main_index(tmp_path):
         subprocess.check_call(["sh", "-c", command.replace("/wheels", "wheels")], cwd=tmp_path, env=variables)
 
     installed = subprocess.check_output(["pip", "freeze"], env=variables, text=True)
-    assert installed.split() == ["markupsafe==3.1", "torch==2.0+cpu"]
+    assert installed.split() == ["markupsafe==3.1", f"torch=={torch}"]
