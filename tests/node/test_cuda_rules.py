@@ -41,6 +41,25 @@ def test_host_may_give_scalars_and_indices():
     assert found.tolist() == [6, 2]
 
 
+def test_operator_of_the_cpu_is_refused():
+    with pytest.raises(NotImplementedError, match="'CUDA' backend"):
+        torch.histogram(torch.ones(2, device="cuda"), bins=2)
+
+
+FUSED_LAYERS = {
+    "attention": lambda x: nn.functional.scaled_dot_product_attention(x, x, x),
+    "RMS norm": lambda x: nn.functional.rms_norm(x, (8,)),
+}
+
+
+@pytest.mark.parametrize("name", FUSED_LAYERS)
+def test_gradient_of_a_fused_layer_is_near_that_of_the_cpu(name):
+    x = torch.linspace(-1, 1, 32).view(1, 1, 4, 8).requires_grad_()
+    [expected] = torch.autograd.grad(FUSED_LAYERS[name](x).sum(), x)
+    [found] = torch.autograd.grad(FUSED_LAYERS[name](x.cuda()).sum(), x)
+    torch.testing.assert_close(found, expected, atol=1e-4, rtol=0)
+
+
 def test_gpu_has_a_generator_of_its_own():
     before = torch.get_rng_state()
     torch.cuda.manual_seed(1)

@@ -1,4 +1,4 @@
-"""The functions of `torch._C` that only a CUDA build has. The Python code of `torch.cuda` runs on them."""
+"""The functions of `torch._C` that need NVIDIA's driver. The Python code of `torch.cuda` runs on them."""
 
 import ctypes
 import logging
@@ -124,7 +124,7 @@ def memory_stats(device: torch.device | int | None = None) -> dict[str, int]:
 
 
 def new_storage(cls: type, *args: object, **kwargs: object) -> torch.UntypedStorage:
-    """Create a storage. For a GPU it comes from a tensor, since the constructor needs a CUDA build."""
+    """Create a storage. For a GPU it comes from a tensor, since the constructor needs the driver."""
     device = torch.device(kwargs.get("device") or "cpu")
     if device.type != "cuda":
         return torch._C.StorageBase.__new__(cls, *args, **kwargs)
@@ -144,10 +144,20 @@ def install() -> None:
     _install_devices()
     _install_memory()
     _install_streams()
-    torch.version.cuda = "13.0"
+    _hide_libraries()
+    torch.version.cuda = torch.version.cuda or "13.0"
     torch.cuda._queued_calls.clear()  # checks of the card, and the registration of Triton's kernels
-    logging.getLogger("torch.utils.flop_counter").disabled = True  # it would warn that Triton is missing
-    torch.distributed.Logger.set_runtime_stats_and_log = do_nothing  # this build of DDP has no CUDA timer
+    logging.getLogger("torch.utils.flop_counter").disabled = True  # with a CPU build, it would miss Triton
+
+
+def _hide_libraries() -> None:
+    """Keep torch from choosing NCCL, cuDNN and the fused kernels of attention, which need a real GPU."""
+    torch.distributed.is_nccl_available = lambda: False
+    torch._C._has_cudnn = False
+    torch.backends.cudnn.version = do_nothing
+    torch.backends.cuda.enable_cudnn_sdp(False)
+    torch.backends.cuda.enable_flash_sdp(False)
+    torch.backends.cuda.enable_mem_efficient_sdp(False)
 
 
 def _install_devices() -> None:

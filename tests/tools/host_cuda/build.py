@@ -29,8 +29,8 @@ def cached_build() -> Path:
     """Return the folder of the build, after making it if it is missing. Raises BuildError."""
     torch = distribution("torch")
     packages = Path(torch.locate_file(""))
-    if sys.platform != "linux" or (packages / "torch/lib/libtorch_cuda.so").exists():
-        raise BuildError(f"needs Linux and a CPU build of torch, not torch {torch.version} on {sys.platform}")
+    if sys.platform != "linux":
+        raise BuildError(f"needs Linux, not {sys.platform}")
     digest = hashlib.sha256(f"{torch.version} {packages}".encode())
     for file in (Path(__file__), *sorted(SOURCES.iterdir())):
         digest.update(file.read_bytes())
@@ -71,7 +71,9 @@ def _compile_library(compiler: str, torch: Path, library: Path) -> None:
     with ThreadPoolExecutor() as pool:
         objects = list(pool.map(compile_source, SOURCES.glob("*.cpp")))
     folder = torch / "lib"
-    run("-shared", *objects, f"-L{folder}", f"-Wl,-rpath,{folder}", "-lc10", "-ltorch_cpu", "-o", library)
+    # libtorch loads the libraries of a CUDA build. They must come first, since the last registration counts.
+    needed = ("-Wl,--no-as-needed", "-lc10", "-ltorch_cpu", "-ltorch")
+    run("-shared", *objects, f"-L{folder}", f"-Wl,-rpath,{folder}", *needed, "-o", library)
 
 
 def operator_rules(declarations: Path) -> dict[str, list[str]]:

@@ -1,4 +1,4 @@
-"""The operators that need more than the fallback kernel: rules of their own, a route, or a kernel."""
+"""The operators that need more than a fallback: rules of their own, a route to the host, or a kernel."""
 
 import json
 import os
@@ -15,7 +15,7 @@ from tests.tools.host_cuda import RULES
 from tests.tools.host_cuda.library import BUILD, native
 
 BACKEND_SPECIFIC = ("copy_", "convolution", "convolution_backward", "native_group_norm", "native_layer_norm")
-"""Their generic kernels take precedence over a fallback, and would look for code of a CUDA build."""
+"""Their generic kernels take precedence over a fallback, and would look for code of a real GPU."""
 STDERR = 2
 
 _kernels = torch.library.Library("aten", "IMPL")
@@ -30,9 +30,11 @@ def install() -> None:
     for name in rules["strict"]:
         native.mark_strict(name.encode())
     with _without_stderr():  # torch's C++ code warns of the kernels that are replaced
-        for name in (*(f"aten::{name}" for name in BACKEND_SPECIFIC), *_collectives()):
+        for name in (*(f"aten::{name}" for name in BACKEND_SPECIFIC), *_with_cuda_kernel()):
             namespace, operator = name.split("::")
             native.route_to_host(namespace.encode(), operator.encode())
+    # The CPU has no kernel for the gradient of this operator, so autograd must see its parts.
+    _kernels.impl("_fused_rms_norm", torch.ops.aten._fused_rms_norm.default.decompose, "AutogradCUDA")
     _kernels.impl("native_dropout", _dropout, "CUDA")
     _kernels.impl("record_stream", lambda tensor, stream: None, "CUDA")
     for name in ("_softmax", "_log_softmax"):
@@ -42,9 +44,9 @@ def install() -> None:
         _kernels.impl(f"{name}_backward_data", partial(_softmax_backward, backward), "CUDA")
 
 
-def _collectives() -> list[str]:
-    """Return the operators of `torch.distributed`. This build's gloo takes only tensors of the host."""
-    names = [name for name in torch._C._dispatch_get_all_op_names() if name.startswith("c10d::")]
+def _with_cuda_kernel() -> list[str]:
+    """Return the operators whose own kernels need a real GPU, among them those of `torch.distributed`."""
+    names = [name for name in torch._C._dispatch_get_all_op_names() if name.startswith(("aten::", "c10d::"))]
     return [name for name in names if torch._C._dispatch_has_kernel_for_dispatch_key(name, "CUDA")]
 
 

@@ -5,6 +5,7 @@
 #include <ATen/detail/CUDAHooksInterface.h>
 #include <c10/core/CPUAllocator.h>
 #include <c10/core/impl/DeviceGuardImplInterface.h>
+#include <torch/csrc/distributed/c10d/reducer_timer.hpp>
 #include <unistd.h>
 
 #include <array>
@@ -182,6 +183,8 @@ struct CUDAHooks : CUDAHooksInterface {
   bool hasCUDA() const override { return isAvailable(); }
   DeviceIndex deviceCount() const override { return host_cuda::num_gpus; }
   int getNumGPUs() const override { return deviceCount(); }
+  long versionCuDNN() const override { return 0; }  // attention asks for both, even without cuDNN
+  long versionRuntimeCuDNN() const override { return 0; }
 
   DeviceIndex getCurrentDevice() const override { return host_cuda::selected_gpu; }
   DeviceIndex current_device() const override { return getCurrentDevice(); }
@@ -194,6 +197,18 @@ struct CUDAHooks : CUDAHooksInterface {
   bool isPinnedPtr(const void* pointer) const override { return host_cuda::pinned_ranges.contains(pointer); }
 };
 
-REGISTER_CUDA_HOOKS(CUDAHooks);
+C10_REGISTER_CLASS_WITH_PRIORITY(CUDAHooksRegistry, CUDAHooks, c10::REGISTRY_PREFERRED, CUDAHooks)
 
 }  // namespace at
+
+namespace c10d {
+
+// Replaces the timer of DDP, which records events of the real driver.
+struct HostTimer : Timer {
+  explicit HostTimer(c10::Device) {}
+  std::optional<int64_t> measureDifference(Event, Event) override { return std::nullopt; }
+};
+
+C10_REGISTER_TYPED_CLASS_WITH_PRIORITY(TimerRegistry, c10::kCUDA, c10::REGISTRY_PREFERRED, HostTimer)
+
+}  // namespace c10d
