@@ -1,7 +1,6 @@
 """The edges of a user's fixed graph, from a function or a file, with their weights if these are given."""
 
 from collections.abc import Sequence
-from inspect import signature
 from operator import index
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from coordinator.network.edge_list import find_ends, read_edges, read_weighted_e
 from coordinator.network.snr_matrix import square_matrix
 from protocol.arrays import Floats
 from protocol.components.loader import call, load, short
+from protocol.components.signature import signature
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment

@@ -1,7 +1,6 @@
 """What the coordinator finds out about a custom path loss: whether it repeats, and how it varies."""
 
 from collections.abc import Iterator, Sequence
-from inspect import signature
 from itertools import cycle, islice
 
 import numpy as np
@@ -9,6 +8,7 @@ import numpy as np
 from coordinator.network.changing import Rounds
 from protocol.arrays import Floats
 from protocol.components.loader import load, short
+from protocol.components.signature import signature
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment

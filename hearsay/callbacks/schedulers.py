@@ -1,9 +1,10 @@
 """Moves the learning-rate scheduler of a trainer past steps that it does not take."""
 
 import warnings
-from inspect import signature
 
 from torch.optim.lr_scheduler import LRScheduler
+
+from protocol.components.signature import signature
 
 
 def advance_(scheduler: LRScheduler, num_steps: int) -> None:

@@ -17,7 +17,7 @@ from types import FunctionType
 from coordinator.launch.describe import FETCH_WALL_S
 from coordinator.launch.fork_server import fork, warm_up_early
 from hearsay.objects.identity import identity, parts_of
-from hearsay.objects.origin import is_installed, is_users, modules_imported, nested_code
+from hearsay.objects.origin import is_installed, is_users, modules_imported, nested_code, resolved
 from hearsay.objects.pickler import Pickler
 from protocol.components.loader import find_custom, scope_of
 
@@ -36,7 +36,8 @@ def late_imports(part: object) -> dict[str, object]:
             names = {name for code in nested_code(one.__code__) for name in code.co_names}
             for module in filter(is_users, map(sys.modules.get, modules_imported(one.__code__))):
                 scope = vars(module)
-                found.update({f"{scope['__name__']}:{name}": scope[name] for name in names & scope.keys()})
+                for name in names & scope.keys():
+                    found[f"{scope['__name__']}:{name}"] = resolved(scope[name])
         return (inner for inner in _comparable_parts(one, pickler) if type(inner) is not memoryview)
 
     identity(part, visit)

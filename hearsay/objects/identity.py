@@ -3,28 +3,36 @@
 Pickles are not: they depend on addresses, on the order of sets, on line numbers and on random ids of classes.
 """
 
+import dis
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from hashlib import blake2b
 from importlib.util import find_spec
 from io import BytesIO
-from itertools import chain
+from itertools import chain, pairwise
 from pathlib import Path
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 
 import numpy as np
 
-from hearsay.objects.origin import globals_read, is_public, is_users_file, modules_imported
+from hearsay.objects.origin import globals_read, is_annotator, is_public, is_users_file, modules_imported
 from hearsay.objects.pickler import Pickler
 from protocol.components.imports import imported_files
 from protocol.components.moved_modules import former_module
 from protocol.components.public_classes import FIRST_MODULES
 
 _SCALARS = frozenset({type(None), type(...), type(NotImplemented), bool, int, float, complex, str})
-_CACHES = ("__slotnames__", "__annotations__", "__firstlineno__", "__doc__", "_abc_impl")
-"""Attributes of a class that Python adds on first use, or that depend on its place in a file."""
+_CACHES = (
+    "__slotnames__",
+    "__annotations__",
+    "__firstlineno__",
+    "__static_attributes__",
+    "__doc__",
+    "_abc_impl",
+)
+"""Attributes of a class that depend on its use, on its place in a file, or on the version of Python."""
 _SCHEMAS = tuple(
     f"__pydantic_{name}__" for name in ("core_schema", "validator", "serializer", "setattr_handlers")
 )
@@ -75,7 +83,9 @@ def parts_of(one: Any, pickler: Pickler) -> Iterable[object]:  # noqa: ANN401
     if isinstance(one, CodeType):
         counts = one.co_argcount, one.co_posonlyargcount, one.co_kwonlyargcount, one.co_flags
         names = one.co_names, one.co_varnames, one.co_freevars, one.co_cellvars
-        return one.co_code, one.co_exceptiontable, one.co_consts, counts, names
+        return *_instructions(one), one.co_exceptiontable, counts, names
+    if is_annotator(one):
+        return ()
     if is_public(one):
         return FIRST_MODULES[one.__name__], one.__name__
     reduced = pickler.reducer_override(one)
@@ -96,10 +106,21 @@ def parts_of(one: Any, pickler: Pickler) -> Iterable[object]:  # noqa: ANN401
     return *reduced[:3], *(list(items or ()) for items in reduced[3:5])
 
 
+def _instructions(code: CodeType) -> tuple[object, ...]:
+    """Return bytecode and constants, without the line number that the body of a class stores."""
+    if "__firstlineno__" not in code.co_names:
+        return code.co_code, code.co_consts
+    return tuple(
+        (step.opname, step.argval if step.opname == "LOAD_CONST" else step.arg)
+        for step, following in pairwise(dis.get_instructions(code))
+        if following.argval != "__firstlineno__"
+    )
+
+
 def _parts_of_function(function: FunctionType) -> Iterator[object]:
-    code, scope = function.__code__, function.__globals__
+    code = function.__code__
     yield from (code, function.__defaults__, function.__kwdefaults__, function.__closure__, vars(function))
-    yield {name: scope[name] for name in globals_read(code) if name in scope}
+    yield globals_read(function)
     for module in modules_imported(code):  # devices import these themselves, when the function runs
         with suppress(ImportError, OSError, ValueError):
             spec = find_spec(module.partition(".")[0])

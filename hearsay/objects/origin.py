@@ -5,15 +5,19 @@ import dis
 import inspect
 import sys
 import sysconfig
+import types
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from pkgutil import resolve_name
-from types import CodeType, ModuleType
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
 
 from protocol.components.public_classes import FIRST_MODULES
 
 _OURS = ("hearsay", "protocol", "node", "coordinator")
+_GLOBAL_LOADS = ("LOAD_GLOBAL", "LOAD_FROM_DICT_OR_GLOBALS")
+"""The second serves the annotations and type parameters within a class."""
 
 
 def is_users(module: ModuleType | None) -> bool:
@@ -79,7 +83,7 @@ def _is_importable_from_script(name: str, file: Path) -> bool:
     reads: dict[str, set[str]] = {}
     for one in body:
         if isinstance(one, ast.FunctionDef | ast.ClassDef):
-            reads[one.name] = set(_operands(_compiled(one), "LOAD_GLOBAL", "LOAD_NAME"))
+            reads[one.name] = set(_operands(_compiled(one), *_GLOBAL_LOADS, "LOAD_NAME"))
     needed = {name}
     while more := {found for one in needed for found in reads.get(one, ())} - needed:
         needed |= more
@@ -113,9 +117,25 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
             yield from nested_code(constant)
 
 
-def globals_read(code: CodeType) -> list[str]:
-    """Return the global names that code reads."""
-    return list(dict.fromkeys(_operands(code, "LOAD_GLOBAL")))
+def globals_read(function: FunctionType) -> dict[str, object]:
+    """Return the global variables that a function reads."""
+    names, scope = _operands(function.__code__, *_GLOBAL_LOADS), function.__globals__
+    return {name: resolved(scope[name]) for name in names if name in scope}
+
+
+def variables_of(owner: ModuleType | type) -> dict[str, object]:
+    """Return the variables of a module or class, without those of Python itself."""
+    return {name: resolved(value) for name, value in vars(owner).copy().items() if not name.startswith("__")}
+
+
+def resolved(value: Any) -> object:  # noqa: ANN401
+    """Return the value of a variable, which `lazy import` of Python 3.15 gives it only on first use."""
+    return value.resolve() if type(value) is getattr(types, "LazyImportType", None) else value
+
+
+def is_annotator(one: object) -> bool:
+    """Say whether Python has generated a function to evaluate annotations."""
+    return isinstance(one, FunctionType) and one.__name__ == "__annotate__"
 
 
 def modules_imported(code: CodeType) -> list[str]:

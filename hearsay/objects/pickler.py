@@ -5,7 +5,9 @@ import copyreg
 import linecache
 import marshal
 import mmap
+import re
 import sys
+from annotationlib import Format, ForwardRef, call_evaluate_function, get_annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cache, lru_cache
@@ -13,17 +15,28 @@ from hashlib import blake2b
 from pathlib import Path
 from pkgutil import resolve_name
 from threading import RLock
-from types import CodeType, FunctionType, ModuleType
-from typing import IO, Any
+from types import CodeType, FunctionType, ModuleType, NoneType
+from typing import IO, Any, TypeAliasType, TypeVar
 
 import cloudpickle
 import numpy as np
 
-from hearsay.objects.origin import is_installed, is_public, is_users, nested_code
+from hearsay.objects.origin import (
+    globals_read,
+    is_annotator,
+    is_installed,
+    is_public,
+    is_users,
+    nested_code,
+    variables_of,
+)
+from protocol.components.iterators import allow_copies_of_iterators
 
 CACHED_FUNCTION = type(cache(len))
 _registering = RLock()
 """Held while modules are registered in cloudpickle, which has one list of them for the process."""
+
+allow_copies_of_iterators()
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
@@ -46,13 +59,20 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(obj, CodeType):
             return marshal.loads, (marshal.dumps(self._with_source(obj)),)
         if isinstance(obj, ModuleType) and is_users(obj):
-            state = {name: value for name, value in vars(obj).items() if not name.startswith("__")}
-            return ModuleType, (obj.__name__,), state
+            return ModuleType, (obj.__name__,), variables_of(obj)
+        if is_annotator(obj):
+            return NoneType, ()
+        if isinstance(obj, ForwardRef):  # it holds all variables of its module
+            return ForwardRef, (obj.__forward_arg__,)
+        if isinstance(obj, TypeAliasType) and not is_installed(obj):  # it would be pickled by name
+            return _reduce_alias(obj)
+        if isinstance(obj, TypeVar) and not _can_be_evaluated(obj):
+            return TypeVar, (obj.__name__,)
         if is_public(obj):
             return resolve_name, (f"hearsay:{obj.__name__}",)
         if isinstance(obj, type | FunctionType):
             with _by_value(sys.modules.get(obj.__module__)):
-                return self._with_own_identity(obj, super().reducer_override(obj))
+                return self._class_as_copy(obj, super().reducer_override(obj))
         if isinstance(obj, CACHED_FUNCTION) and not is_installed(obj):  # it would be pickled by name
             return lru_cache if obj.cache_parameters()["maxsize"] else cache, (obj.__wrapped__,)
         if type(obj) is np.memmap and isinstance(obj.base, mmap.mmap) and obj.mode != "c":
@@ -65,12 +85,30 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return copyreg.__newobj__, (type(obj),), vars(obj)  # type: ignore[attr-defined]
         return super().reducer_override(obj)
 
-    def _with_own_identity(self, obj: object, reduced: Any) -> Any:  # noqa: ANN401
-        """Give a class another tracking id; else loading it here would overwrite the user's own class."""
+    def _dynamic_function_reduce(self, function: FunctionType) -> Any:  # noqa: ANN401
+        """Reduce a twin of a function, since cloudpickle fails on annotations with undefined names."""
+        twin = FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
+        for name in ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__"):
+            setattr(twin, name, getattr(function, name))
+        vars(twin).update(vars(function))
+        twin.__annotations__ = get_annotations(function, format=Format.FORWARDREF)
+        reduced = super()._dynamic_function_reduce(twin)
+        reduced[2][1]["__globals__"] |= globals_read(function)
+        return reduced
+
+    def _class_as_copy(self, obj: object, reduced: Any) -> Any:  # noqa: ANN401
+        """Add the annotations of a class, which cloudpickle drops unless they have been read.
+
+        Also give it another tracking id; else loading it here would overwrite the user's own class.
+        """
         if reduced is NotImplemented or not isinstance(obj, type) or len(reduced) < 3:
             return reduced
-        function, (*arguments, _, extra), *rest = reduced
-        return function, (*arguments, self._class_id(obj), extra), *rest
+        function, (*arguments, _, extra), (attributes, slots), *rest = reduced
+        attributes.pop("__annotations_cache__", None)
+        attributes.pop("__classdictcell__", None)  # a named tuple keeps the namespace of its definition
+        if annotations := get_annotations(obj, format=Format.FORWARDREF):
+            attributes["__annotations__"] = annotations
+        return function, (*arguments, self._class_id(obj), extra), (attributes, slots), *rest
 
     def _with_source(self, code: CodeType) -> CodeType:
         """Return code with a file name of its own, since its cell or file may change or vanish."""
@@ -99,6 +137,22 @@ def _by_value(module: ModuleType | None) -> Iterator[None]:
             cloudpickle.register_pickle_by_value(module)
             stack.callback(cloudpickle.unregister_pickle_by_value, module)
         yield
+
+
+def _can_be_evaluated(variable: TypeVar) -> bool:
+    try:
+        _ = variable.__bound__, variable.__constraints__
+    except NameError:
+        return False
+    return True
+
+
+def _reduce_alias(alias: TypeAliasType) -> tuple[object, ...]:
+    """Reduce what a `type` statement defines. A generic or recursive alias keeps only its name."""
+    text = call_evaluate_function(alias.evaluate_value, Format.STRING)
+    if alias.__type_params__ or alias.__name__ in re.findall(r"\w+", text):
+        return ForwardRef, (alias.__name__,)
+    return TypeAliasType, (alias.__name__, call_evaluate_function(alias.evaluate_value, Format.FORWARDREF))
 
 
 def _reduce_tensor(tensor: Any) -> tuple[object, ...]:  # noqa: ANN401

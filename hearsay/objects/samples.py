@@ -7,13 +7,13 @@ import gc
 import io
 import logging
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sized
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import suppress
 from functools import partial
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import IO, Any
 
-from hearsay.objects.origin import globals_read, is_installed, is_users
+from hearsay.objects.origin import globals_read, is_installed, is_users, variables_of
 from hearsay.objects.pickler import CACHED_FUNCTION, Pickler
 from protocol.dataset import Dataset
 
@@ -64,10 +64,10 @@ class WithholdingPickler(Pickler):
         elif isinstance(obj, FunctionType) and not is_installed(obj):
             self._examine(_captured(obj))
         elif (isinstance(obj, type) and not is_installed(obj)) or (type(obj) is ModuleType and is_users(obj)):
-            self._examine((name, one) for name, one in vars(obj).items() if not name.startswith("__"))
+            self._examine(variables_of(obj).items())
         return None
 
-    def _examine(self, values: Iterator[tuple[str, object]]) -> None:
+    def _examine(self, values: Iterable[tuple[str, object]]) -> None:
         max_items = 0 if self._key == "data.kind" else MAX_ITEMS
         for name, value in values:
             is_known = id(value) in self._suspects or isinstance(value, Dataset)  # its fields are withheld
@@ -111,8 +111,8 @@ def _is_module(value: object) -> bool:
 
 def _captured(function: FunctionType) -> Iterator[tuple[str, object]]:
     """Yield the globals, closure variables, defaults and attributes of a function, each with its name."""
-    code, scope = function.__code__, function.__globals__
-    yield from ((name, scope[name]) for name in globals_read(code) if name in scope)
+    code = function.__code__
+    yield from globals_read(function).items()
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # not assigned yet
             yield name, cell.cell_contents

@@ -12,6 +12,7 @@ from hearsay.objects.identity import identity
 from hearsay.objects.pickler import Pickler
 from hearsay.objects.samples import WithholdingPickler
 from protocol.components.objects import ARGUMENTS, PYTHON, SUFFIX, Header, Snapshot, snapshots
+from protocol.components.signature import signature
 from protocol.dataset import Dataset
 from protocol.errors import BadInput
 
@@ -76,7 +77,7 @@ def _serialise(part: object, key: str, name: str, *, is_instance: bool) -> Snaps
     # Classes with stand-ins must not replace complete ones that this process has loaded.
     withholding = WithholdingPickler(stored := BytesIO(), lambda one: f"{class_id(one)} withheld", key)
     withholding.dump(part)
-    wanted = () if is_instance or not callable(part) else inspect.signature(part).parameters.values()
+    wanted = () if is_instance or not callable(part) else signature(part).parameters.values()
     takes_all = any(one.kind is one.VAR_KEYWORD for one in wanted)
     header = Header(
         key=key,

@@ -1,6 +1,5 @@
 """The optimiser of a device: any of torch or of the user, with its parameter groups and its state."""
 
-import inspect
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -9,6 +8,7 @@ import torch
 from node.learning.fused import FusedOptimiser
 from node.learning.model.flat_model import FlatModel
 from protocol.components.loader import call, load, short
+from protocol.components.signature import signature
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.base.reserved_keys import OPTIMISER_SETTINGS
@@ -23,7 +23,7 @@ class Optimiser:
         self._training = training
         self._torch = _create(model, training)
         self._rates = [None if g.get("lr") is None else float(g["lr"]) for g in self._torch.param_groups]
-        closure = inspect.signature(self._torch.step).parameters.get("closure")
+        closure = signature(self._torch.step).parameters.get("closure")
         is_of_torch = type(self._torch).__module__.startswith("torch.")
         self._wants_closure = closure is not None and (closure.default is closure.empty or not is_of_torch)
         self._may_refuse_closure = closure is not None and closure.default is None
@@ -107,7 +107,7 @@ def custom_optimiser(name: str, model: FlatModel, training: Training) -> torch.o
     options = thaw(training.options)
     settings = {key: getattr(training, key) for key in OPTIMISER_SETTINGS if key not in options}
     # Release 0.6 began to pass this setting. In a function that is older, it is an option with a default.
-    precision = inspect.signature(load("training.optimiser", name)).parameters.get("precision")
+    precision = signature(load("training.optimiser", name)).parameters.get("precision")
     if precision and precision.default is not precision.empty and training.precision == "float32":
         settings.pop("precision", None)
     given = {"parameters": model.module.parameters(), **settings}

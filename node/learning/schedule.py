@@ -1,6 +1,5 @@
 """Learning-rate schedules: the factor on `training.learning_rate` in each local step."""
 
-from inspect import signature
 from math import cos, inf, pi
 from numbers import Real
 
@@ -8,6 +7,7 @@ import numpy as np
 import torch
 
 from protocol.components.loader import call, load, short
+from protocol.components.signature import signature
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.learning import Training

@@ -5,7 +5,6 @@ FILE is a Python file, an installed module, or an object file that the Python AP
 """
 
 import ast
-import inspect
 import os
 import re
 import sys
@@ -24,6 +23,7 @@ from types import ModuleType
 from protocol.components.imports import import_file, imported_files
 from protocol.components.moved_modules import current_name
 from protocol.components.objects import ARGUMENTS, SUFFIX, Header, is_object, load_object, read_header
+from protocol.components.signature import signature
 from protocol.errors import BadInput, HearsayError, nearest
 from protocol.host.bundled import PACKAGES
 from protocol.host.custom_files import custom_files
@@ -152,7 +152,7 @@ def bind(
     if lacking := getattr(function, "__abstractmethods__", None):
         raise BadInput(f"{key} = {short(name)}: lacks the method {min(lacking)}; define it")
     known = {**options, **given}
-    wanted = inspect.signature(function).parameters.values()
+    wanted = signature(function).parameters.values()
     arguments = known if _takes_all(function) else {p.name: known[p.name] for p in wanted if p.name in known}
     missing = [
         p.name
@@ -174,7 +174,7 @@ def bind_first(
     key: str, name: str, options: Mapping[str, object], *, takes: str
 ) -> Callable[[object], object]:
     """Return a component as a function of its first parameter, whose class is `takes`; raises BadInput."""
-    first = next(iter(inspect.signature(load(key, name)).parameters.values()), None)
+    first = next(iter(signature(load(key, name)).parameters.values()), None)
     if first is None or first.kind not in (first.POSITIONAL_OR_KEYWORD, first.KEYWORD_ONLY):
         raise BadInput(f"{key} = {short(name)}: must take the {takes} as its first parameter")
     bound: Callable[..., object] = bind(key, name, {first.name: None}, options)
@@ -197,7 +197,7 @@ def check_options(section: str, parts: Mapping[str, str], options: Mapping[str, 
                 )
     if any(map(_takes_all, functions)):
         return
-    known = {name for function in functions for name in inspect.signature(function).parameters}
+    known = {name for function in functions for name in signature(function).parameters}
     for option in options:
         if option not in known:
             where = " and ".join(map(short, parts.values()))
@@ -476,4 +476,4 @@ _module_of_device = device_cache(_module.__wrapped__)
 
 
 def _takes_all(function: Callable[..., object]) -> bool:
-    return any(p.kind is p.VAR_KEYWORD for p in inspect.signature(function).parameters.values())
+    return any(p.kind is p.VAR_KEYWORD for p in signature(function).parameters.values())

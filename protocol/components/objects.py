@@ -5,7 +5,6 @@ may be samples are withheld from the pickle; the process that got the object len
 devices. Only `load_object` unpickles.
 """
 
-import inspect
 import linecache
 import os
 import pickle
@@ -23,6 +22,7 @@ from pydantic import BaseModel, ConfigDict
 
 from protocol.components.moved_modules import current_name, has_moved
 from protocol.components.public_classes import FIRST_MODULES
+from protocol.components.signature import signature
 from protocol.errors import BadInput
 from protocol.host.custom_files import custom_files
 
@@ -134,7 +134,7 @@ def load_object(file: Path) -> tuple[str, Callable[..., object]]:
     if stored.is_complete and stored.header.key not in ("model.kind", "task.kind"):
         return stored.header.name, function
     lacking = getattr(function, "__abstractmethods__", None)
-    vars(call_copy).update(__signature__=inspect.signature(function), __abstractmethods__=lacking)
+    vars(call_copy).update(__signature__=signature(function), __abstractmethods__=lacking)
     return stored.header.name, call_copy
 
 
@@ -217,6 +217,8 @@ class Withheld:
         return self._refuse() if self._length is None else self._length
 
     def __getattr__(self, name: str) -> NoReturn:
+        if name in ("__cuda_array_interface__", "__dlpack__"):  # torch probes these, and prints other errors
+            raise AttributeError(name)
         self._refuse()
 
     def __repr__(self) -> str:

@@ -5,7 +5,6 @@ The coordinator and both ends of a link call it separately, so it must be a pure
 
 from collections.abc import Sequence
 from functools import cache
-from inspect import signature
 from math import dist, isfinite, nan
 from typing import NamedTuple, Self, SupportsFloat
 
@@ -13,6 +12,7 @@ import numpy as np
 
 from protocol.arrays import Floats
 from protocol.components.loader import bind, call, load, short
+from protocol.components.signature import signature
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import Options, is_custom, thaw
 from protocol.experiment.experiment import Experiment

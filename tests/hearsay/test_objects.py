@@ -7,8 +7,10 @@ import signal
 import sys
 import tempfile
 import threading
+from annotationlib import ForwardRef
 from copy import deepcopy
 from pathlib import Path
+from typing import get_type_hints
 
 import numpy as np
 import pytest
@@ -217,6 +219,67 @@ with torch.random.fork_rng():
     torch.manual_seed(1)
     part = Net()
 """
+
+
+ANNOTATED = """
+import itertools, typing
+if typing.TYPE_CHECKING:
+    from torch import Tensor
+type Width = int | Tensor
+type Tree = list[Tree]
+counter, turns = itertools.count(1), itertools.cycle([2, 3])
+class Traced:
+    def __init__(self, method): functools.update_wrapper(self, method)
+class Pair(typing.NamedTuple):
+    first: Tensor
+@dataclasses.dataclass
+class Config:
+    mask: Tensor | None = None
+class Net(nn.Module):
+    depth: int
+    bias: Tensor
+    @Traced
+    def traced(self, samples: Tensor): ...
+    @functools.cache
+    def cached(self, samples: Tensor): ...
+    @torch.no_grad()
+    def forward(self, samples: Tensor) -> Pair:
+        return Pair(samples[1:])
+def part[T: Tensor](width: Width, config: Config = Config(), tree: Tree | T = ()) -> Tensor:
+    class Local:
+        size: Width
+    return Net(), Local, width + next(counter) + next(turns)
+"""
+
+
+@pytest.mark.filterwarnings("error")
+def test_annotations_may_name_what_only_a_type_checker_imports(stored):
+    file, name = stored(cell(ANNOTATED))
+    check_options("model", {"model.kind": name}, {"width": 4})
+    module, local, width = call("model.kind", name, {}, {"width": 4})
+    assert (module("ab"), width, read_header(file).withheld) == (("b",), 7, ())
+    assert type(module).__annotations__ == {"depth": int, "bias": ForwardRef("Tensor")}
+    assert local.__annotations__["size"].__name__ == "Width"
+    assert SECRET not in file.read_bytes()
+
+
+def test_hash_ignores_line_numbers_and_whether_annotations_were_read():
+    source, scope = f"Tensor = torch.Tensor\n{ANNOTATED}", {}
+    name = file_name(part := cell(source, scope))
+    for one in (part, scope["Net"], scope["Config"], scope["Pair"], scope["Traced"]):
+        get_type_hints(one)
+    assert name == file_name(part) == file_name(cell("\n" * 300 + source))
+    assert name != file_name(cell(source.replace("size: Width", "size: Width = 1")))
+
+
+def test_lazy_imports_are_resolved(stored, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "lazy_rows.py").write_text("rows = ['confidential'] * 32")
+    part = cell("__lazy_modules__ = ['lazy_rows']\nfrom lazy_rows import rows\npart = lambda: len(rows)")
+    file, name = stored(part)
+    del sys.modules["lazy_rows"]
+    assert (read_header(file).withheld, call("model.kind", name, {}, {}), part()) == (("rows",), 32, 32)
+    assert stored(part)[1] == name
 
 
 def test_equal_objects_are_recognised():

@@ -31,6 +31,7 @@ import numpy as np
 import torch
 
 from protocol.components.imports import PREFIX
+from protocol.components.iterators import allow_copies_of_iterators
 from protocol.components.objects import loaded_classes
 from protocol.host.custom_files import custom_files
 
@@ -53,6 +54,8 @@ BYTES_PER_ITEM = 256
 """Bytes of an array that count as one item."""
 _METHODS = (MethodType, BuiltinMethodType)
 _UNSET = object()
+
+allow_copies_of_iterators()
 
 
 def users_modules() -> list[ModuleType]:
@@ -207,6 +210,8 @@ class VariableCopier:
         if not isinstance(function, FunctionType) or not _is_users_file(function.__code__.co_filename):
             return
         code = function.__code__
+        if code.co_name == "__annotate__":  # it evaluates annotations, and holds the namespace of its class
+            return
         self.enter(function.__globals__, MAX_COPIED_ITEMS)
         for cell in function.__closure__ or ():
             self.enter(cell, max_items)

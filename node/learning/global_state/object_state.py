@@ -1,5 +1,6 @@
 """Looks into the objects of users' code: hashes their contents, and finds their random generators."""
 
+import copyreg
 import gc
 import random
 import sys
@@ -8,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from io import IOBase
-from itertools import count
+from itertools import count, cycle
 from logging import Logger
 from types import FunctionType, ModuleType, NoneType
 from typing import Any
@@ -81,8 +82,8 @@ def _parts(value: Any) -> Iterable[object]:  # noqa: ANN401
     elif isinstance(value, FunctionType):
         yield from (value.__defaults__, value.__kwdefaults__)
         yield from (cell.cell_contents for cell in value.__closure__ or ())
-    elif isinstance(value, count):  # Python 3.14 cannot pickle it
-        yield repr(value)
+    elif isinstance(value, count | cycle):
+        yield from copyreg.dispatch_table[type(value)](value)[1]
     elif hasattr(type(value), "cache_info"):  # `functools.cache` does not expose its entries
         yield value.cache_info().misses
     else:

@@ -1,6 +1,5 @@
 """Rewards: what the completion of a problem is worth."""
 
-import inspect
 import re
 from collections.abc import Callable
 from decimal import Decimal
@@ -11,6 +10,7 @@ from unicodedata import normalize
 from node.workloads.language import sums
 from node.workloads.language.problems import Problem
 from protocol.components.loader import call, load, short
+from protocol.components.signature import signature
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import TaskSection
@@ -83,7 +83,7 @@ def last_number(text: str) -> Decimal | None:
 def _own(task: TaskSection) -> Reward:
     """Return the user's reward; an `answer` for which the user has given a value stays theirs."""
     options = thaw(task.options)
-    named = inspect.signature(load("task.reward", task.reward)).parameters.get("answer")
+    named = signature(load("task.reward", task.reward)).parameters.get("answer")
     takes_answer = named is not None and named.default in (named.empty, None, "") and "answer" not in options
 
     def own(problem: Problem, completion: str) -> float:

@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
-from inspect import signature
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -22,6 +21,7 @@ from node.workloads.language.byte_policy import token_losses
 from node.workloads.language.decoding import choose
 from node.workloads.language.policy import MAX_TOKENS, Pair, Policy, Tokens
 from node.workloads.pretrained.library import ROUNDING, Network
+from protocol.components.signature import signature
 from protocol.data.labels import IGNORED
 
 SAMPLING_BATCH = 64

@@ -42,18 +42,19 @@ class Options:
     layer: type = nn.ReLU
     sizes: list = field(default_factory=list)
 
+type Size = int | Missing
 OPTIONS, NOISE = Options(), norm(0, 2)
 
 class Base(nn.Module, ABC):
     @abstractmethod
-    def size(self): ...
+    def size(self) -> Missing: ...
 
     @property
     def wide(self):
         return super().training
 
     @torch.no_grad()
-    def reset(self): ...
+    def reset(self, to: Missing = None): ...
 """
 LAZY_DATA = """
 class Items(torch.utils.data.Dataset):

@@ -20,6 +20,7 @@ from node.workloads.data.kinds.problems import is_text, read_problems
 from node.workloads.data.reader import Array, Found, Reader, as_numpy
 from node.workloads.pretrained.texts import TextReader
 from protocol.components.loader import call, load, short
+from protocol.components.signature import signature
 from protocol.data.spelling import shown
 from protocol.dataset import Dataset
 from protocol.errors import BadInput
@@ -180,7 +181,7 @@ def _other_numbering(dataset: Dataset, where: str) -> list[str]:
 
 
 def _device_parameter(data: Data) -> inspect.Parameter | None:
-    parameters = inspect.signature(load("data.kind", data.kind)).parameters
+    parameters = signature(load("data.kind", data.kind)).parameters
     return None if "device" in thaw(data.options) else parameters.get("device")
 
 
