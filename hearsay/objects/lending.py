@@ -12,8 +12,17 @@ from pathlib import Path
 from threading import Lock
 
 from hearsay.objects.origin import is_importable, is_installed
+from hearsay.objects.replacement import Replacements
 from protocol.components.loader import file_of, is_importing, name_of
-from protocol.components.objects import ARGUMENTS, LENT, Snapshot, is_object, require_complete, snapshots
+from protocol.components.objects import (
+    ARGUMENTS,
+    LENT,
+    SUFFIX,
+    Snapshot,
+    is_object,
+    require_complete,
+    snapshots,
+)
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import custom_components, object_files
@@ -34,6 +43,7 @@ class Objects:
         """Those that the call uses, by file name."""
         self._imported: dict[str, str] = {}
         """`FILE:NAME` -> its state after an import."""
+        self._replacements = Replacements()
 
     @classmethod
     @contextmanager
@@ -41,6 +51,11 @@ class Objects:
         """Yield an empty collection; its folder is created for the first object, and removed at the end."""
         with ExitStack() as stack:
             yield cls(stack)
+
+    def continue_in(self, folder: Path, *runs: str) -> None:
+        """Say that the next objects belong to stored runs, if there are any; runs: patterns in the folder."""
+        known = runs if os.path.isdir(folder) else ()  # noqa: PTH112  # unlike `glob`, it takes any name
+        self._replacements.expect(sorted(file for run in known for file in folder.glob(f"{run}/*{SUFFIX}")))
 
     def name(self, part: object, key: str) -> str:
         """Return `FILE:NAME` for the value of a setting that takes custom components; raises BadInput."""
@@ -64,7 +79,7 @@ class Objects:
         return self._write(snapshot, key)
 
     def lend(self, experiments: Iterable[Experiment], *, required: bool = True) -> None:
-        """Let devices load the values that object files lack.
+        """Let devices load the objects and values that object files lack.
 
         required: whether to raise BadInput if this process lacks them, too.
         """
@@ -76,6 +91,7 @@ class Objects:
     def recognise(self, experiment: Experiment, given: Mapping[str, object], folder: Path) -> None:
         """Take objects of a stored run again, by key; raises BadInput unless they are the same."""
         stored = object_files(experiment)
+        self._replacements.expect(stored.values())
         for key, part in given.items():
             argument = ARGUMENTS.get(key, key)
             files = [file.name for one, file in stored.items() if key in (one, one.rpartition(".")[0])]
@@ -85,8 +101,7 @@ class Objects:
                     "remove it"
                 )
             for one in part if key == "log.sinks" and isinstance(part, list | tuple) else [part]:
-                name = self._snapshot(one, key)
-                if name.rpartition(":")[0] not in files:
+                if self._placed(self._snapshot(one, key)) not in files:
                     raise BadInput(
                         f"{argument}: differs from the object of the run in {folder}, in its code or its "
                         f"values; pass that one, or start a new run"
@@ -125,25 +140,30 @@ class Objects:
         self._snapshots[name.rpartition(":")[0]] = name.snapshot
         return name
 
+    def _placed(self, name: str) -> str:
+        """Keep a snapshot under its own file name, or that of the object which it replaces; return that."""
+        own = Path(name.rpartition(":")[0]).name
+        file, snapshot = self._replacements.place(own, snapshots[own])
+        self._snapshots[file] = snapshots[file] = snapshot
+        return file
+
     def _write(self, name: str, key: str) -> str:
         """Write the object file of a snapshot; return its name with the folder."""
         from hearsay.objects.snapshot import ObjectName
 
-        file, _, function = name.rpartition(":")
-        kept = ObjectName(f"{Path(file).name}:{function}")
-        kept.snapshot = self._snapshots[Path(file).name] = snapshot = snapshots[Path(file).name]
-        with _writing(key):
-            path = self._folder / Path(file).name
-            with path.open("wb") as stream:
-                stream.writelines([snapshot.header.model_dump_json().encode(), b"\n", snapshot.stored])
+        file, function = self._placed(name), name.rpartition(":")[2]
+        kept = ObjectName(f"{file}:{function}")
+        kept.snapshot = snapshot = snapshots[file]
+        with _writing(key), (path := self._folder / file).open("wb") as stream:
+            stream.writelines([snapshot.header.line(), snapshot.stored])
         self._names[f"{path}:{function}"] = kept
         return f"{path}:{function}"
 
     def _lend(self, file: Path) -> None:
-        if (snapshot := snapshots.get(file.name)) and snapshot.header.withheld:
+        if (snapshot := snapshots.get(file.name)) and snapshot.header.takes_loan:
             self._snapshots[file.name] = snapshot
-            with _writing(snapshot.header.key):
-                (self._lent / file.name).write_bytes(snapshot.complete)
+            with _writing(snapshot.header.key), (self._lent / file.name).open("wb") as stream:
+                stream.writelines([snapshot.header.line(), snapshot.complete])
 
     @cached_property
     def _folder(self) -> Path:

@@ -88,6 +88,7 @@ def _serialise(part: object, key: str, name: str, *, is_instance: bool) -> Snaps
         withheld=tuple(withholding.withheld),
         python=PYTHON if withholding.lines else "",
         lines=whole.lines,
+        hashed_by=PYTHON if whole.lines else "",
     )
     return Snapshot(header, (stored if header.withheld else complete).getvalue(), complete.getvalue())
 

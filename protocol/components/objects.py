@@ -2,7 +2,8 @@
 
 An object file has a line of JSON, then a pickle. Its name contains a hash of the whole object. Values that
 may be samples are withheld from the pickle; the process that got the object lends a complete one to its
-devices. Only `load_object` unpickles.
+devices. It also lends an object in place of one that another version of Python has stored. Only `load_object`
+unpickles.
 """
 
 import linecache
@@ -18,7 +19,7 @@ from pkgutil import resolve_name
 from typing import IO, Any, NoReturn
 from weakref import WeakSet, WeakValueDictionary
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, Field
 
 from protocol.components.moved_modules import current_name, has_moved
 from protocol.components.public_classes import FIRST_MODULES
@@ -30,9 +31,12 @@ SUFFIX = ".object"
 LENT = "HEARSAY_LENT_OBJECTS"
 """Environment variable with the temporary folders that have complete pickles."""
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
+UNKNOWN = "unknown"
+"""Version of Python behind a hash of release 0.10 or earlier, or one that another object has taken over."""
 ARGUMENTS = {"data.kind": "data", "model.kind": "model", "task.kind": "task"}
 """Settings that have an argument of their own in the Python API."""
 _LOAD = "hearsay.load(DIR, {})"
+_RESUME = "hearsay.resume(DIR, {})"
 _MAX_HEADER_BYTES = 2**24
 
 
@@ -56,6 +60,27 @@ class Header(BaseModel):
     """Version that its bytecode belongs to; empty if it has none."""
     lines: dict[str, dict[int, str]]
     """Source of its functions by file and line number, for tracebacks."""
+    hashed_by: str = Field(default_factory=lambda fields: UNKNOWN if fields.get("lines") else "")
+    """Version whose bytecode the hash covers, including that of withheld values; empty if it covers none."""
+
+    @property
+    def has_foreign_bytecode(self) -> bool:
+        """Whether the pickle needs another version of Python."""
+        return self.python not in ("", PYTHON)
+
+    @property
+    def has_foreign_hash(self) -> bool:
+        """Whether the same object may have another hash in this version of Python."""
+        return self.hashed_by not in ("", PYTHON)
+
+    @property
+    def takes_loan(self) -> bool:
+        """Whether an object that is passed again is loaded instead of the pickle."""
+        return bool(self.withheld) or self.has_foreign_hash
+
+    def line(self) -> bytes:
+        """Return the first line of an object file."""
+        return f"{self.model_dump_json()}\n".encode()
 
 
 @dataclass(frozen=True, eq=False)
@@ -75,8 +100,8 @@ loaded_classes: WeakSet[type] = WeakSet()
 
 
 def snapshots_in(files: Iterable[Path]) -> list[Snapshot]:
-    """Return the snapshots of this process that have values which these object files lack."""
-    return [one for file in files if (one := snapshots.get(file.name)) and one.header.withheld]
+    """Return the snapshots of this process that are loaded instead of these object files."""
+    return [one for file in files if (one := snapshots.get(file.name)) and one.header.takes_loan]
 
 
 def is_object(file: Path | None) -> bool:
@@ -96,27 +121,32 @@ def read_header(file: Path) -> Header:
 
 
 def require_complete(file: Path) -> None:
-    """Raise BadInput if this process lacks values of an object."""
+    """Raise BadInput if this process lacks an object, or values of it."""
     header = read_header(file)
+    if header.has_foreign_bytecode and file.name not in snapshots:
+        raise _foreign(header, _RESUME)
     if header.withheld and file.name not in snapshots:
-        raise _lacking(header.key, ", ".join(header.withheld[:5]), "hearsay.resume(DIR, {})")
+        raise _lacking(header.key, ", ".join(header.withheld[:5]), _RESUME)
 
 
 def _lacking(key: str, names: str, call: str) -> BadInput:
+    reason = f"needs values that may be samples, which a run folder does not keep ({names})"
+    return _pass_again(key, reason, call)
+
+
+def _foreign(header: Header, call: str) -> BadInput:
+    reason = f"{header.name} has bytecode of Python {header.python}, which Python {PYTHON} cannot run"
+    return _pass_again(header.key, reason, call)
+
+
+def _pass_again(key: str, reason: str, call: str) -> BadInput:
     argument = f"{ARGUMENTS[key]}=..." if key in ARGUMENTS else f'objects={{"{key}": ...}}'
-    return BadInput(
-        f"{key}: needs values that may be samples, which a run folder does not keep ({names}); pass the "
-        f"object again in Python, as in {call.format(argument)}"
-    )
+    return BadInput(f"{key}: {reason}; pass the object again in Python, as in {call.format(argument)}")
 
 
 def load_object(file: Path) -> tuple[str, Callable[..., object]]:
     """Return name and function of an object file; this executes code from it. Raises BadInput."""
     stored = _StoredObject(file, read_header(file))
-    for name, lines in stored.header.lines.items():
-        custom_files[name] = b""
-        text = [f"{lines.get(number + 1, '')}\n" for number in range(max(lines, default=0))]
-        linecache.cache[name] = (0, None, text, name)
     if stored.header.is_instance:
         return stored.header.name, stored.copy
 
@@ -145,14 +175,12 @@ class _StoredObject:
 
     def copy(self) -> Any:  # noqa: ANN401
         """Return a new copy of the object, which is complete if its withheld values are available."""
-        header = self.header
-        if header.python not in ("", PYTHON):
-            raise BadInput(
-                f"{header.key}: {self.file.name} has bytecode of Python {header.python}, and this is "
-                f"{PYTHON}; use Python {header.python}"
-            )
+        header, source = self._newest()
+        if header.has_foreign_bytecode:
+            raise _foreign(header, _LOAD)
+        _register_source(header)
         try:
-            with self._open() as stream:
+            with _pickle_in(source) as stream:
                 return _Unpickler(stream).load()
         except BadInput, MemoryError:
             raise
@@ -174,15 +202,30 @@ class _StoredObject:
         folders = filter(None, os.environ.get(LENT, "").split(os.pathsep))
         return next(filter(Path.is_file, (Path(folder, self.file.name) for folder in folders)), None)
 
-    def _open(self) -> IO[bytes]:
-        if self.header.withheld:
+    def _newest(self) -> tuple[Header, bytes | Path]:
+        """Return header and pickle of the object that was passed again, or else of the stored one."""
+        if self.header.takes_loan:
             if snapshot := snapshots.get(self.file.name):
-                return BytesIO(snapshot.complete)
+                return snapshot.header, snapshot.complete
             if lent := self._lent():
-                return lent.open("rb")
-        stream = self.file.open("rb")
-        stream.readline()
-        return stream
+                return read_header(lent), lent
+        return self.header, self.file
+
+
+def _pickle_in(source: bytes | Path) -> IO[bytes]:
+    if isinstance(source, bytes):
+        return BytesIO(source)
+    stream = source.open("rb")
+    stream.readline()
+    return stream
+
+
+def _register_source(header: Header) -> None:
+    """Mark the code of an object as the user's, and let tracebacks show its lines."""
+    for name, lines in header.lines.items():
+        custom_files[name] = b""
+        text = [f"{lines.get(number + 1, '')}\n" for number in range(max(lines, default=0))]
+        linecache.cache[name] = (0, None, text, name)
 
 
 class _Unpickler(pickle.Unpickler):

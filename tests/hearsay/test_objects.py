@@ -1,5 +1,6 @@
 """Objects as arguments of the Python API: copies, identity, samples, and what never executes them."""
 
+import json
 import os
 import runpy
 import shutil
@@ -473,6 +474,52 @@ def test_damaged_file(stored):
             load("model.kind", name)
 
 
+def as_of_python_311(folder):
+    """Give the objects with code in a folder the headers of release 0.10, and bytecode that cannot run."""
+    for file in folder.rglob("*.object"):
+        line, _, pickled = file.read_bytes().partition(b"\n")
+        header = json.loads(line)
+        header.pop("hashed_by", None)
+        if header["python"]:
+            header["python"], pickled = "3.11", b""
+        file.write_bytes(json.dumps(header).encode() + b"\n" + pickled)
+
+
+@pytest.mark.parametrize(
+    ("key", "source"),
+    [
+        ("model.kind", "def part(): return {}"),
+        ("data.kind", "class Rows(list):\n def size(self): return {}\npart = Rows([1])"),
+    ],
+)
+def test_only_objects_of_another_python_are_replaced(stored, tmp_path, key, source):
+    def name(number):
+        with Objects.open() as objects:
+            objects.continue_in(tmp_path, ".")
+            return Path(objects.name(cell(source.format(number)), key)).name
+
+    first = Path(stored(cell(source.format(1)), key)[1]).name
+    assert name(1) == first != name(2)
+    as_of_python_311(tmp_path)
+    assert name(1) == first == name(2)
+
+
+def test_objects_of_one_name_are_not_matched_by_chance(stored, tmp_path):
+    stored(lambda: 1)
+    as_of_python_311(tmp_path)
+    with Objects.open() as objects:
+        objects.continue_in(tmp_path, ".")
+        objects.name(lambda: 2, "model.kind")
+        with pytest.raises(hearsay.BadInput, match=r"^model: several objects are called lambda"):
+            objects.name(lambda: 3, "model.kind")
+    stored(lambda: 4)
+    as_of_python_311(tmp_path)
+    with Objects.open() as objects:
+        objects.continue_in(tmp_path, ".")
+        with pytest.raises(hearsay.BadInput, match=r"^model: several objects are called lambda"):
+            objects.name(lambda: 2, "model.kind")
+
+
 def test_launchers(stored):
     source = "part = hearsay.Dataset(x, y + 5)"
     experiment = hearsay.load_experiment({}, data=stored(cell(source), "data.kind")[1])
@@ -605,3 +652,23 @@ print(hearsay.run_all(named, out="all")["one"].summary.run_id)
     )
     assert after[0] == before[0]
     assert after[1] not in before[0]
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_studies_of_another_python_keep_their_finished_runs(commands, tmp_path):
+    """Other bytecode of the model stands for that of another Python."""
+    studies = """
+given = dict(model=lambda: nn.Linear(3, 2){}, data=data)
+swept = hearsay.sweep(settings, dict(seed=seeds), **given, out="sweep")
+named = hearsay.run_all({{str(seed): (settings, given) for seed in seeds}}, out="all")
+for runs in (swept.runs, named.values()):
+    print(*(run.summary.run_id for run in runs))
+    assert len({{run.experiment.model.kind.rpartition("/")[2] for run in runs}}) == 1
+    assert all(len(run.predict(x)) == 60 for run in runs)
+"""
+    before = study(commands, tmp_path, "seeds = [1]" + studies.format(""))
+    as_of_python_311(tmp_path)
+    after = study(commands, tmp_path, "seeds = [1, 2]" + studies.format(".float()"))
+    assert [(line.split()[0], len(line.split())) for line in after] == [(line, 2) for line in before]
+    assert not list(tmp_path.glob("*/.replaced"))

@@ -1,6 +1,6 @@
 """Scripts, sites, policies and Python objects of release 0.4 open, report, predict and resume."""
 
-import runpy
+import marshal
 import shutil
 import sys
 from importlib import import_module
@@ -11,6 +11,7 @@ import pytest
 import hearsay
 from protocol.components.imports import import_file
 from protocol.components.objects import PYTHON, load_object
+from tests.support.runs import contents
 from tests.support.stored_study import (
     assert_predicts,
     assert_reports_as_written,
@@ -22,7 +23,6 @@ from tests.support.stored_study import (
 )
 
 STORED = Path(__file__).with_name("stored") / "format4"
-same_python = pytest.mark.skipif(PYTHON != "3.11", reason="the objects have bytecode of Python 3.11")
 
 
 @pytest.fixture
@@ -35,22 +35,36 @@ def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
     assert_reports_as_written(study, name)
 
 
-@pytest.mark.parametrize(
-    "name", ["sites", "peers", "policy", pytest.param("objects", marks=[pytest.mark.optional, same_python])]
-)
+@pytest.mark.parametrize("name", ["sites", "peers", "policy"])
 def test_run_predicts_as_it_did(study, name):
-    x = runpy.run_path(f"{study}/objects/notebook.py")["x"] if name == "objects" else study / "site-0.csv"
-    assert_predicts(study / name / "run", x, study / name / "probabilities.csv")
+    assert_predicts(study / name / "run", study / "site-0.csv", study / name / "probabilities.csv")
 
 
-@pytest.mark.optional
-@same_python
-def test_object_loads_after_its_base_class_has_moved(monkeypatch):
+def test_objects_predict_when_they_are_passed_again(study, notes):
+    folder, notebook = study / "objects/run", {"__name__": "__main__"}
+    exec((study / "objects/notebook.py").read_text(), notebook)  # noqa: S102
+    before, method = contents(folder), {"aggregation.method": notebook["Halfway"]}
+    with pytest.raises(hearsay.BadInput, match=r'Halfway .* 3.11.*load\(DIR, objects={"aggregation.method"'):
+        hearsay.load(folder).predict(notebook["x"])
+    with pytest.raises(hearsay.BadInput, match=r"^task: differs from the object of the run"):
+        hearsay.load(folder, task=lambda: None)
+    run = hearsay.load(folder, task=notebook["task"], objects=method)
+    assert_predicts(run.folder, notebook["x"], study / "objects/probabilities.csv")
+    assert any("Smoothed takes the place of task-9fa906d6d066.object" in line for line in notes())
+    assert contents(folder) == before
+
+
+def test_object_loads_after_its_base_class_has_moved(monkeypatch, tmp_path):
+    """The stored pickle gets today's bytecode, of an empty function."""
+    stored = next(STORED.glob("objects/run/task-*.object")).read_bytes()
+    (file := tmp_path / "task.object").write_bytes(stored.replace(b'"3.11"', f'"{PYTHON}"'.encode()))
+    empty, loads = (lambda: None).__code__, marshal.loads
+    monkeypatch.setattr(marshal, "loads", lambda data: empty if bytes(data) in stored else loads(data))
     monkeypatch.setitem(sys.modules, "node.moved", import_module(hearsay.Task.__module__))
     monkeypatch.setitem(sys.modules, "node.learning.task", None)
     for name in ("Task", "Samples"):
         monkeypatch.setitem(hearsay._MODULES, name, "node.moved")
-    _, create = load_object(next(STORED.glob("objects/run/task-*.object")))
+    _, create = load_object(file)
     assert isinstance(create(), hearsay.Task)
 
 
@@ -67,8 +81,16 @@ def test_policy_resumes_with_its_memory(commands, study):
     assert_resumed(study / "policy")
 
 
-@pytest.mark.optional
-@same_python
+@pytest.mark.processes
+def test_resume_names_the_object_to_pass_and_keeps_the_run(commands, study):
+    folder = study / "objects/interrupted"
+    before = contents(folder)
+    result = commands.run("resume", folder, "--no-figure")
+    assert (result.returncode, len(result.stderr.splitlines())) == (2, 1), result.stderr
+    assert "pass the object again in Python, as in hearsay.resume(DIR, " in result.stderr
+    assert before.items() <= contents(folder).items()
+
+
 @pytest.mark.processes
 def test_objects_are_recognised_and_resume(commands, study):
     program = (study / "objects/notebook.py").read_text()
