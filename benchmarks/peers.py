@@ -90,7 +90,8 @@ def main() -> None:
 def pairs_experiment(params: str, transport: str, rounds: int) -> Experiment:
     """Return the case of `hearsay bench latency` with random pairs instead of a ring."""
     case = Case(devices=DEVICES, params=params, transport=transport, radio="ideal")
-    table = settings(case, WARMUP_ROUNDS + rounds) | {"graph": {"kind": "random_pairs"}}
+    table = settings(case, WARMUP_ROUNDS + rounds)
+    table["graph"] = {"kind": "random_pairs"}
     table["transport"] = {"kind": transport, "shared_memory": True}  # for which the goals were set
     return parse(table, source="benchmarks.peers")
 

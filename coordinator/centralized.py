@@ -66,7 +66,8 @@ def centralized(experiment: Experiment, num_samples: Sequence[int]) -> Experimen
         fetch(experiment)
         num_samples = [sum(row) for row in describe(experiment).samples_per_class]
         experiment = with_counted_clients(experiment, len(num_samples))
-    table = experiment.model_dump(include=KEPT) | {"devices": 1, "aggregation": {"kind": "none"}}
+    table = experiment.model_dump(include=KEPT)
+    table |= {"devices": 1, "aggregation": {"kind": "none"}}
     table["data"] |= {"partition": "iid", "options": _options_of_data(experiment)}
     table["data"] |= {"allow_new_rows": False, "clients": 0}
     table.get("runtime", {}).pop("start_devices", None)

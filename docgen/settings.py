@@ -122,7 +122,7 @@ def _section(prefix: str, model: type[Section], section: Schema, definitions: Sc
     for name, setting in section["properties"].items():
         reference = setting.get("$ref") or setting.get("items", {}).get("$ref", "")
         if definition := definitions.get(reference.rpartition("/")[2]):
-            kind = model.model_fields[name].annotation
+            kind: Any = model.model_fields[name].annotation
             inner = next(one for one in (kind, *get_args(kind)) if one.__name__ == definition["title"])
             subsections += [
                 f"## {prefix}{name}",

@@ -9,6 +9,7 @@ devices are the upper words of the counter, so streams never overlap.
 """
 
 from enum import IntEnum
+from typing import Any
 
 import numpy as np
 from numpy.random.bit_generator import ISeedSequence
@@ -68,7 +69,7 @@ class _Key(ISeedSequence):
     def __init__(self, seed: int) -> None:
         self._words = np.array(divmod(int(seed), 2**64)[::-1], dtype=np.uint64)
 
-    def generate_state(self, n_words: int, dtype: DTypeLike = np.uint32) -> NDArray[np.uint64]:
+    def generate_state(self, n_words: int, dtype: DTypeLike = np.uint32) -> NDArray[Any]:
         """Return the key."""
         return self._words.view(dtype)[:n_words]
 

@@ -103,8 +103,8 @@ def slot_interference(experiment: Experiment, graph: DeviceGraph) -> Interferenc
     sent = _snrs(experiment, graph)
     if analog:
         together = radio.analog.superposition == "over_the_air"
-        heard = np.sum if together else np.max  # one at a time: the strongest sender counts
-        sums = np.array([heard(sent[senders], axis=0) for senders in neighbours])
+        heard = np.add if together else np.maximum  # one at a time: the strongest sender counts
+        sums = np.array([heard.reduce(sent[senders], axis=0) for senders in neighbours])
         sent = np.maximum(sums, sent) if frames else sums
     return Interference(receives, np.where(receives, 0.0, sent))
 

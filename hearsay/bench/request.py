@@ -3,6 +3,7 @@
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from coordinator.launch.scripts.user_script import EXAMPLE, UserScript, with_loop
 from hearsay.bench.cases import RADIOS, TRANSPORTS, WARMUP_ROUNDS, Case, Launch, Request, experiment
@@ -84,7 +85,8 @@ def with_defaults(options: Options, typed: Container[str], *, quick: bool) -> Op
         defaults |= dict.fromkeys(_BUILT_IN_AXES, "")
     if options.link is not None:
         defaults["transport"] = "tcp"
-    return Options(**vars(options) | {name: text for name, text in defaults.items() if name not in typed})
+    chosen: dict[str, Any] = {name: text for name, text in defaults.items() if name not in typed}
+    return replace(options, **chosen)
 
 
 def parse_request(options: Options) -> Request:

@@ -130,7 +130,7 @@ def _summary(follower: Follower, record: RunRecord) -> Summary:
     so_far = so_far.model_copy(update={"consensus_distance": record.distance})
     if follower.status not in ("finished", "stopped", "failed"):
         return so_far
-    stored = read_stored_summary(follower.folder) | {"compare": {}}
+    stored: Object = read_stored_summary(follower.folder) | {"compare": {}}
     is_current = follower.reading is not None or stored.get("wall_s") == history.ended.wall_s
     if is_current and stored.get("how") == follower.status:
         with suppress(ValidationError):

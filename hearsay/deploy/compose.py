@@ -314,7 +314,7 @@ def _script_service(
         "command": _words(["--after", ALIVE, *host, *_script_command(script, source)]),
         "working_dir": escaped(in_container(script.folder.resolve(), source)),
         # The image sets PYTHONSAFEPATH, and the script may import modules beside it.
-        "environment": environment | {"PYTHONSAFEPATH": ""} | defaults_of_script(experiment),
+        "environment": {**environment, "PYTHONSAFEPATH": "", **defaults_of_script(experiment)},
     }
 
 

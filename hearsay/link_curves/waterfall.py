@@ -59,7 +59,7 @@ def draw(sweep: Sweep, measured: CurvePoints, path: Path) -> None:
     draw_goodput(goodput, sweep, measured)
     draw_energy(energy, sweep, measured)
     key: dict[str, Any] = {"color": PALE, "marker": "o"}
-    styles = [
+    styles: list[dict[str, Any]] = [
         key | {"linestyle": "none", "label": "measured, 99 % interval"},
         key | {"marker": "", "label": "theory"},
     ]

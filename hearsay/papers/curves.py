@@ -105,7 +105,8 @@ def dots(axes: Axes, labels: Sequence[str], series: Mapping[str, Sequence[hearsa
     for number, (name, estimates) in enumerate(series.items()):
         mean, half = columns(estimates)
         y = places + DOTS_APART * ((len(series) - 1) / 2 - number)
-        axes.errorbar(mean, y, xerr=half, capsize=3, label=name, **line_style(number) | {"linestyle": "none"})
+        style = {**line_style(number), "linestyle": "none"}
+        axes.errorbar(mean, y, xerr=half, capsize=3, label=name, **style)
     axes.set_ylim(-0.6, len(labels) - 0.4)
     if len(series) > 1:
         axes.legend(loc="lower left", bbox_to_anchor=(0, 1.06))

@@ -42,7 +42,7 @@ class Tally(NamedTuple):
     def of_state(cls, hardware: Hardware, state: dict[str, Any]) -> "Tally":
         """Return the tally with such a state."""
         counters = {device: LinkCounters(**one) for device, one in state["counters"].items()}
-        return cls(**state | {"ledger": Ledger.of_state(hardware, state["ledger"]), "counters": counters})
+        return cls(**{**state, "ledger": Ledger.of_state(hardware, state["ledger"]), "counters": counters})
 
     def link_reports(self) -> dict[int, LinkReport]:
         """Return the counters and costs of each link."""

@@ -75,4 +75,4 @@ def declared_data(data: Data, dictionary: Dictionary | None) -> Data:
     if dictionary is None:
         return data
     kind = _RestrictedDeclaredData if isinstance(data, RestrictedData) else DeclaredData
-    return kind.model_construct(**(dict(data) | {"dictionary": dictionary}))
+    return kind.model_construct(**{**dict(data), "dictionary": dictionary})

@@ -80,7 +80,8 @@ class ReceivedPower:
                 gains_db -= _symmetric(shadowing, len(devices))
             snrs_db = gains_db + [[self._tx_dbm[a]] for a in devices]
         np.fill_diagonal(snrs_db, -inf)
-        return np.nan_to_num(10 ** (snrs_db / 10))
+        snrs: Floats = 10 ** (snrs_db / 10)
+        return np.nan_to_num(snrs)
 
     def snrs(self, round_: int, devices: tuple[int, ...]) -> Floats:
         """Return the same with the fades of a round; fades that are shorter than a round are left out."""

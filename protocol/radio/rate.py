@@ -63,4 +63,4 @@ def slowest_modulations(
     gains = equally_likely_gains(radio.fade)
     outage_gain = gains[int(radio.target_packet_loss * len(gains))]
     losses = packet_losses(radio, 10 ** (mean_snrs_db / 10) * outage_gain, packet_bits, tables)
-    return np.array(permitted(radio))[choose_modulations(radio, losses)]
+    return np.array(permitted(radio), np.str_)[choose_modulations(radio, losses)]

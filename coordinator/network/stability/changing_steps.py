@@ -87,5 +87,5 @@ def _growth(
 
 def _largest_stable(candidates: Floats, growth: Floats) -> float:
     """Return the last of ascending candidates before the first that grows; at least the first of all."""
-    num_stable = np.logical_and.accumulate(growth <= 1 + 1e-9).sum()
+    num_stable = int(np.logical_and.accumulate(growth <= 1 + 1e-9).sum())
     return float(candidates[max(num_stable - 1, 0)])

@@ -54,7 +54,7 @@ class Blocks:
     def add(self, rounds: Int64s, columns: Int64s, values: Floats) -> None:
         """Combine values, shape (k, m), into m adjacent columns; rounds and first columns: shape (k,)."""
         assert isinstance(self._combine, np.ufunc)
-        self.row_of(rounds.max(initial=0))
+        self.row_of(int(rounds.max(initial=0)))
         first = rounds // self.block * self.values.shape[1] + columns
         places = first[:, None] + np.arange(values.shape[1])
         self._combine.at(self.values.reshape(-1), places.reshape(-1), values.reshape(-1))

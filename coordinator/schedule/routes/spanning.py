@@ -65,12 +65,12 @@ def _rooted_at_centre(parents: Ints) -> Ints:
     k = len(parents)
     below = np.flatnonzero(parents >= 0)
     hops = coo_array((np.ones(len(below)), (below, parents[below])), shape=(k, k)).tocsr()
-    end = breadth_first_order(hops, 0, directed=False)[0][-1]
+    end = int(breadth_first_order(hops, 0, directed=False)[0][-1])
     order, towards = breadth_first_order(hops, end, directed=False)
     path = [order[-1]]
     while path[-1] != end:
         path.append(towards[path[-1]])
-    _, above = breadth_first_order(hops, path[len(path) // 2], directed=False)
+    _, above = breadth_first_order(hops, int(path[len(path) // 2]), directed=False)
     rooted: Ints = np.where(above >= 0, above, ROOT).astype(np.intp)  # scipy marks the root by -9999
     return rooted
 

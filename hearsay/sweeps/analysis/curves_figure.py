@@ -152,7 +152,7 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
         first = found.colours.get(curve.label, place)
         number = first + earlier[first]  # curves of one variant differ in dashes and markers
         earlier[first] += 1
-        style = line_style(number, first) | {"linewidth": 1.1, "markersize": 3.2}
+        style = {**line_style(number, first), "linewidth": 1.1, "markersize": 3.2}
         style["markevery"] = (0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None
         draw_means(
             axes, curve.x, curve.mean, (curve.low, curve.high), style | {"label": _label(found, curve)}

@@ -81,7 +81,7 @@ def _is_time_of_log(values: Values, labels: Labels) -> bool:
         return is_regular and sizes.max() == 1
     is_lifelong = is_date and times[-1] - times[0] > LIFETIME_DAYS and len(np.unique(times % 1)) <= 3
     steps = np.diff(x)
-    is_sorted = min(np.mean(steps < 0), np.mean(steps > 0)) < 0.1 * np.mean(steps != 0)
+    is_sorted = bool(min(np.mean(steps < 0), np.mean(steps > 0)) < 0.1 * np.mean(steps != 0))
     is_evident = (is_sorted and is_named) if is_lifelong else (is_sorted or is_named)
     return is_regular or is_evident or _labels_drift(rows[np.argsort(x, kind="stable")], labels)
 

@@ -136,7 +136,7 @@ def fingerprint(*values: object) -> str:
                 dense = value.detach().to_dense()
                 part = fingerprint((dense.float() if dense.is_floating_point() else dense).numpy())
             case np.ndarray():
-                digest.update(np.ascontiguousarray(value))  # type: ignore[arg-type]  # a buffer
+                digest.update(np.ascontiguousarray(value))
                 part = str(value.shape)
             case Mapping():
                 part = fingerprint(*sorted(value.items()))

@@ -130,7 +130,8 @@ def _coordinates(values: Values, rows: Indices) -> Array:
     if values.kind != "categories":
         return x
     texts, places = np.unique(x, return_inverse=True)
-    return np.random.default_rng(0).permutation(len(texts))[places]
+    numbers: Array = np.random.default_rng(0).permutation(len(texts))[places]
+    return numbers
 
 
 def _standardised(x: Array) -> Array:

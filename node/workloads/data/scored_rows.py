@@ -22,8 +22,8 @@ MIN_CLASS_ROWS = 10
 
 def stratified_parts(classes: Labels, max_parts: int, seed: int) -> list[Indices]:
     """Return random parts of a test set, each with an equal share of every class; empty if it stays whole."""
-    sizes = np.unique(classes[classes != IGNORED], return_counts=True)[1]
-    num_parts = min(max_parts, sizes.sum() // MIN_PART_ROWS, *(sizes // MIN_CLASS_ROWS))
+    sizes = np.unique(classes[classes != IGNORED], return_counts=True)[1].tolist()
+    num_parts = min(max_parts, sum(sizes) // MIN_PART_ROWS, *(size // MIN_CLASS_ROWS for size in sizes))
     if num_parts < 2:
         return []
     order = stream(seed, Purpose.EVALUATED_DEVICES, a=1).permutation(len(classes))

@@ -58,4 +58,5 @@ def _band_energies(z: npt.NDArray[np.float64], num_bands: int) -> npt.NDArray[np
     length = z.shape[2]
     power = np.abs(np.fft.rfft(z * np.hanning(length))[..., 1:]) ** 2 / length
     starts = np.unique((power.shape[2] * (np.arange(num_bands) / num_bands) ** 1.5).astype(int))
-    return np.log(np.add.reduceat(power, starts, axis=2) + 1e-3).reshape(len(z), -1)
+    energies: npt.NDArray[np.float64] = np.add.reduceat(power, starts, axis=2)
+    return np.log(energies + 1e-3).reshape(len(z), -1)

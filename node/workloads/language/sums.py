@@ -28,7 +28,7 @@ def draw(number: int, terms: int, shown: float, rng: np.random.Generator) -> tup
     for k in range(1, terms):  # any other digit is equally likely
         totals[:, k] = (totals[:, k - 1] + 1 + rng.integers(0, 9, number)) % 10
     shows = rng.random(number) < shown
-    texts = [_text(row, shows=show) for row, show in zip(totals.tolist(), shows, strict=True)]
+    texts = [_text(row, shows=show) for row, show in zip(totals.tolist(), shows.tolist(), strict=True)]
     width = 2 * terms + 2 * (terms - 1) + 4
     padded = np.full((number, width), PADDING, np.int64)
     for row, text in zip(padded, texts, strict=True):

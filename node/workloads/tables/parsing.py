@@ -110,7 +110,8 @@ class ColumnParser:
                 return x
         self._refuse(np.array([not text for text in self._texts]), "is empty", "fill it, or remove the line")
         self._refuse_long()
-        return np.array(self._texts, str)[self._codes]
+        texts: Array = np.array(self._texts, str)[self._codes]
+        return texts
 
     def marks(self) -> Bools:
         """Return the rows that are marked as test set."""

@@ -32,7 +32,8 @@ def mean_square_mixing(W: Floats, success: npt.ArrayLike) -> Floats:
     p = np.asarray(success, dtype=np.float64)
     assert p.ndim == 0 or (p == p.T).all(), "success must be symmetric: links fail in both directions at once"
     mean = np.eye(len(W)) - laplacian(p * W)
-    return mean @ mean + 2 * laplacian(p * (1 - p) * W**2)
+    mean_square: Floats = mean @ mean + 2 * laplacian(p * (1 - p) * W**2)
+    return mean_square
 
 
 def consensus_rate(contraction: float, *, num_gossip_steps: int = 1) -> float:
@@ -42,4 +43,5 @@ def consensus_rate(contraction: float, *, num_gossip_steps: int = 1) -> float:
 
 def laplacian(weights: Floats) -> Floats:
     """Return sum_e weights_e L_e over the edges of symmetric weights; the diagonal of weights cancels."""
-    return np.diag(weights.sum(axis=1)) - weights
+    degrees: Floats = weights.sum(axis=1)
+    return np.diag(degrees) - weights

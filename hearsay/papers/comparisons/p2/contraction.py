@@ -113,7 +113,8 @@ def _show(successes: Sequence[float], measured: Measured) -> Shown:
 def ring_weights(num_devices: int) -> Floats:
     """Return the mixing matrix of a ring: each device takes the mean of itself and its neighbours."""
     own = np.eye(num_devices)
-    return (own + np.roll(own, 1, axis=0) + np.roll(own, -1, axis=0)) / 3
+    heard: Floats = own + np.roll(own, 1, axis=0) + np.roll(own, -1, axis=0)
+    return heard / 3
 
 
 def _over_predicted(

@@ -5,6 +5,7 @@ The channel is drawn for the sender's round, so the result does not depend on wh
 """
 
 from dataclasses import dataclass
+from typing import Any
 
 import torch
 
@@ -82,7 +83,8 @@ class AsyncExchange[InboxT: AsyncInbox]:
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
         now_air_s = self._radio.air_s  # stands for the time of sending, which formats up to 8 lack
-        self._copies = {d: NeighbourModel(*[*copy, now_air_s][:4]) for d, copy in state["copies"].items()}
+        copies: dict[int, list[Any]] = {d: [*copy, now_air_s] for d, copy in state["copies"].items()}
+        self._copies = {d: NeighbourModel(*copy[:4]) for d, copy in copies.items()}
         self._peers.inbox.load_state_dict(state["inbox"])
         self._peers.load_state_dict(state["sent"])
         if departures := state.get("departures"):

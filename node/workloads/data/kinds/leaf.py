@@ -48,7 +48,7 @@ def leaf_samples(samples: Sequence[Item]) -> Array:
         return _bytes(samples, max(map(len, samples)))
     if isinstance(first, list) and len(first) >= TWEET_FIELDS and isinstance(first[TWEET_FIELDS - 1], str):
         return _bytes([one[TWEET_FIELDS - 1] for one in samples], TWEET_BYTES)
-    x = np.asarray(samples, np.float32)
+    x: Array = np.asarray(samples, np.float32)
     return x.reshape(-1, *FEMNIST_SHAPE) if x.shape[1:] == (np.prod(FEMNIST_SHAPE),) else x
 
 
