@@ -3,14 +3,11 @@
 from collections import defaultdict
 from collections.abc import Callable
 from threading import Lock
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from protocol.components.loader import code_hash
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import by_section, device_parts
-
-ResultT = TypeVar("ResultT")
-Arguments = TypeVarTuple("Arguments")
 
 
 def trial_key(experiment: Experiment) -> object:
@@ -41,7 +38,7 @@ class Trials:
         self._locks: defaultdict[object, Lock] = defaultdict(Lock)
         self._lock = Lock()
 
-    def ask(
+    def ask[*Arguments, ResultT](
         self,
         question: Callable[[Experiment, *Arguments], ResultT],
         experiment: Experiment,

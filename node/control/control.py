@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from math import ceil
 from time import monotonic
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import zmq
@@ -120,7 +120,6 @@ FILE_STALL_WALL_S = 20.0
 """A connection for files ends if its bytes remain unacknowledged for so long; keepalives do not run then."""
 ZAP_REFUSED = 400
 """Status with which a coordinator refuses a revoked invitation."""
-Answer = TypeVar("Answer", bound=Message)
 
 
 class RunAborted(RunError):
@@ -421,7 +420,7 @@ class Control:
         kinds: tuple[type[Start | ChangeAddress], ...] = (Start, ChangeAddress)
         return self._wait_for(kinds, wait_wall_s)
 
-    def _wait_for(self, kinds: tuple[type[Answer], ...], wait_wall_s: float) -> Answer:
+    def _wait_for[Answer: Message](self, kinds: tuple[type[Answer], ...], wait_wall_s: float) -> Answer:
         deadline = self._clock() + wait_wall_s
         while self._clock() < deadline:
             self.check()

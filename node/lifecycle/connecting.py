@@ -6,7 +6,6 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import isfinite
-from typing import TypeVar
 
 from node.control.control import Control, Leave
 from node.control.supervisor import NewsFeed, Supervisor
@@ -30,8 +29,6 @@ from protocol.wire.messages.from_coordinator import Start, Welcome
 from protocol.wire.messages.from_device import Ready
 from protocol.wire.notice import MAX_NOTICE_BYTES
 from protocol.wire.secure_sum import max_values_bytes
-
-ZmqT = TypeVar("ZmqT", bound=ZmqTransport)
 
 
 @dataclass(frozen=True)
@@ -118,7 +115,7 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
     is_large = max(frame_bytes, model_bytes) > experiment.transport.bucket_bytes
     has_buckets = is_large and uses_buckets(experiment)
 
-    def open_as(kind: type[ZmqT]) -> AbstractContextManager[ZmqT]:
+    def open_as[ZmqT: ZmqTransport](kind: type[ZmqT]) -> AbstractContextManager[ZmqT]:
         return kind.open(
             session.context,
             f"inproc://{welcome.run_id}/{welcome.device}"

@@ -11,6 +11,7 @@ Sionna comes with the optional extra `phy`, and is imported only where a table i
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import batched
 from math import ceil
 from pathlib import Path
 from typing import Literal, NamedTuple, TypeAlias
@@ -234,11 +235,9 @@ class CodedLink:
         counted: list[torch.Tensor] = []
         num_lost = 0
         with ThreadPoolExecutor(num_processors) as pool:
-            for start in range(0, len(batches), num_processors):
+            for some in batched(batches, num_processors, strict=False):
                 # Bits and noise are drawn here, in order, so that they do not depend on the machine.
-                received = [
-                    self._transmit(snr_db, batch) for batch in batches[start : start + num_processors]
-                ]
+                received = [self._transmit(snr_db, batch) for batch in some]
                 for wrong_bits in pool.map(self._decode, received):
                     counted.append(wrong_bits)
                     num_lost += int(wrong_bits.count_nonzero())

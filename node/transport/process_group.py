@@ -145,15 +145,8 @@ def open_store(place: ProcessInfo) -> TCPStore:
     """Open a rendezvous at this device's address; by itself, a TCPStore listens at all addresses."""
     family = socket.AF_INET6 if ":" in place.listens_at else socket.AF_INET
     listener = socket.create_server((place.listens_at, 0), family=family)
-    port = listener.getsockname()[1]
-    return TCPStore(
-        place.host,
-        port,
-        is_master=True,
-        wait_for_workers=False,
-        master_listen_fd=listener.detach(),
-        use_libuv=torch.__version__ >= "2.8",  # before, only the other server takes a socket
-    )
+    port, descriptor = listener.getsockname()[1], listener.detach()
+    return TCPStore(place.host, port, is_master=True, wait_for_workers=False, master_listen_fd=descriptor)
 
 
 def launcher_store(wait: timedelta) -> Store:

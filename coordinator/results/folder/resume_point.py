@@ -5,7 +5,7 @@ from array import array
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import batched, chain
 from math import inf
 from pathlib import Path
 from typing import NamedTuple
@@ -327,8 +327,7 @@ def find_resume_point(
         )
 
     spent_j, wall_s, air_s = defaultdict[int, float](float), defaultdict[int, float](float), 0.0
-    for first in range(0, len(logged.costs), 5):
-        round_, sender, joules, took_s, clock_s = logged.costs[first : first + 5]
+    for round_, sender, joules, took_s, clock_s in batched(logged.costs, 5, strict=True):
         if round_ < rounds:
             spent_j[int(sender)] += joules
             wall_s[int(sender)] += took_s

@@ -3,7 +3,6 @@
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import TypeVar
 
 from coordinator.results.history.attendance import Attendance
 from coordinator.results.history.device_warnings import DeviceWarnings
@@ -37,8 +36,6 @@ from protocol.errors import RunError
 from protocol.radio.analog_values import ERRORS
 from protocol.wire.class_counts import ROC_AUC, ClassReport
 from protocol.wire.messages.from_device import ClientScore, EpochCount, Report, Score, Scored
-
-T = TypeVar("T")
 
 LOSS = "loss"
 """Name of the training loss among the metrics of the task."""
@@ -399,7 +396,7 @@ class History(Attendance):
         """Return the classes in the evaluations that `last_values` chooses."""
         return self._last(self._last_classes, lambda its: its.classes)
 
-    def _last(
+    def _last[T](
         self,
         by_round: dict[int, dict[int, T]],
         last_of: Callable[[DeviceTotals], T | None],

@@ -8,6 +8,7 @@ The first axis of every array counts draws, as in `frames.FrameTransmission`.
 """
 
 from collections.abc import Callable, Sequence
+from itertools import batched
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
@@ -277,9 +278,7 @@ def _levels(tree: Tree, hops: Hops) -> list[_Level]:
             awaits[receiver] = [*awaits[receiver], link] if hop < num_up else [link]
     sizes = [max(1, _MAX_AWAITED // max(1, *(len(awaited) for _, awaited in level))) for level in levels]
     parts = [
-        level[start : start + size]
-        for level, size in zip(levels, sizes, strict=True)
-        for start in range(0, len(level), size)
+        part for level, size in zip(levels, sizes, strict=True) for part in batched(level, size, strict=False)
     ]
     return [
         _Level(

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
+from itertools import batched
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -84,7 +85,8 @@ class TokenPolicy(Policy):
     ) -> list[Tokens]:
         """Complete prompts in batches, without dropout."""
         with evaluating(self._model):
-            growing = (self.grow(some, temperature, generator) for some in _parts(prompts, SAMPLING_BATCH))
+            parts = batched(prompts, SAMPLING_BATCH, strict=False)
+            growing = (self.grow(some, temperature, generator) for some in parts)
             return [completion for steps in growing for completion in deque(steps, maxlen=1)[0]]
 
     @torch.no_grad()
@@ -135,7 +137,7 @@ class TokenPolicy(Policy):
                 logits = self._logits([prompt for prompt, _ in some], targets)
             return pad(token_losses(logits.float(), targets, "none"), (0, width - targets.shape[1]))
 
-        parts = _parts(pairs, max(1, TOKENS_PER_PASS // (of_prompt + width)))
+        parts = list(batched(pairs, max(1, TOKENS_PER_PASS // (of_prompt + width)), strict=False))
         compute = partial(checkpoint, of_part, use_reentrant=False) if len(parts) > 1 else of_part
         return torch.cat([compute(some) for some in parts])
 
@@ -212,7 +214,3 @@ def _distinct[T: Hashable](values: Iterable[T]) -> tuple[list[T], list[int]]:
     seen: dict[T, int] = {}
     indices = [seen.setdefault(value, len(seen)) for value in values]
     return list(seen), indices
-
-
-def _parts[T: Hashable](values: Sequence[T], size: int) -> list[Sequence[T]]:
-    return [values[start : start + size] for start in range(0, len(values), size)]

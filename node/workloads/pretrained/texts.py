@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
-from itertools import islice
+from itertools import batched
 from threading import Lock
 
 import numpy as np
@@ -78,7 +78,7 @@ def count_truncated(samples: Iterable[Item], model: Model, where: str) -> int:
     """Return how many samples lose tokens in `tokenise`; raises BadInput."""
     tokenizer, limit, number = load_tokenizer(model), max_tokens(model), 0
     texts = (one for one in samples if not _has_tokens(one))
-    while some := list(islice(texts, SCAN_BATCH)):
+    for some in batched(texts, SCAN_BATCH, strict=False):
         with _tokenising:
             rows = tokenizer(*_columns(some, where), verbose=False)["input_ids"]
         number += sum(len(row) > limit for row in rows)

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import batched
 from typing import NamedTuple
 
 import numpy as np
@@ -60,7 +60,7 @@ class Layout:
         skipped: list[int] = []
         body, lines = self._body(rows, skipped), list[int]()
         chunks: list[list[pa.Array]] = [[] for _ in self.names]
-        while block := list(islice(body, max(100, _BLOCK_CELLS // len(self.names)))):
+        for block in batched(body, max(100, _BLOCK_CELLS // len(self.names)), strict=False):
             report_progress()
             lines += [row.line for row in block]
             for chunk, texts in zip(chunks, zip(*(row.cells for row in block), strict=True), strict=True):

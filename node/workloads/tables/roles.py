@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -31,7 +30,6 @@ from protocol.experiment.site_policy.policy import RestrictedData, refusal
 from protocol.host.notes import say
 from protocol.host.progress import report_progress
 
-T = TypeVar("T")
 _NEEDS_NUMBERS = "the task needs numbers as labels: correct it, or list the value in data.missing"
 
 
@@ -180,7 +178,7 @@ class Reader:
             cells.warnings.append(f"lists are longer than in training; left out: {listed(cut, 5)}")
         cells.columns |= {name: blank for name in wanted if name not in found and list_pattern(name) in known}
 
-    def _each(self, names: Iterable[str], read: Callable[[str, ColumnParser], T]) -> list[T]:
+    def _each[T](self, names: Iterable[str], read: Callable[[str, ColumnParser], T]) -> list[T]:
         results = []
         for name in names:
             report_progress()

@@ -6,7 +6,7 @@ The format is recognised by its content, since the copy in a run folder has anot
 import re
 from array import array
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import batched, pairwise
 
 from coordinator.network.cells import CellRow
 from coordinator.network.traces.movement.tracks import PositionTrace, Waypoint, tracks_of
@@ -91,7 +91,7 @@ def _fault(line: Sequence[float], stride: int) -> str:
         return f"has {len(line)} numbers, which is not a multiple of {stride}"
     if max(map(abs, line[::stride])) >= MAX_S:
         return f"has a time beyond {MAX_S:g} s"
-    for before, after in pairwise(line[k : k + stride] for k in range(0, len(line), stride)):
+    for before, after in pairwise(batched(line, stride, strict=True)):
         if after[0] <= before[0] and after != before:
             return f"time {after[0]:g} follows time {before[0]:g}"
     return ""

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property, lru_cache, partial
 from itertools import chain, filterfalse
 from math import inf
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -22,8 +22,6 @@ from protocol.data.dates import is_date
 from protocol.data.spelling import POINT_OR_THOUSANDS, listed
 from protocol.errors import BadInput
 from protocol.host.notes import note
-
-T = TypeVar("T")
 
 _NUM_REMEMBERED = 2**14
 """Different cells of a column whose values are reused."""
@@ -86,11 +84,11 @@ class Table:
         cells = ((row.cells[place], row.line) for row in self.rows for place in places)
         return Times(cells, self.label("time"), self.separator, self.reading)
 
-    def column(self, name: str, read: Callable[[str], T]) -> list[T]:
+    def column[T](self, name: str, read: Callable[[str], T]) -> list[T]:
         """Return the values of a column; read raises ValueError with what it expects, and this BadInput."""
         return list(self._values(name, read))
 
-    def _values(self, name: str, read: Callable[[str], T]) -> Iterator[T]:
+    def _values[T](self, name: str, read: Callable[[str], T]) -> Iterator[T]:
         read = lru_cache(_NUM_REMEMBERED)(read)
         for line, cell in zip(self.rows.lines, self.rows.column(self.places[name]), strict=True):
             try:
