@@ -126,12 +126,11 @@ def have_near_duplicates(raw: RawSamples, labels: Labels, train: Indices, test: 
 
 def _coordinates(values: Values, rows: Indices) -> Array:
     """Return a column as numbers. Categories get random ones, so that different ones are rarely close."""
-    x = values.array[rows].astype(np.float64)
+    x: Array = values.array[rows].astype(np.float64)
     if values.kind != "categories":
         return x
     texts, places = np.unique(x, return_inverse=True)
-    numbers: Array = np.random.default_rng(0).permutation(len(texts))[places]
-    return numbers
+    return np.random.default_rng(0).permutation(len(texts))[places]
 
 
 def _standardised(x: Array) -> Array:
