@@ -63,13 +63,16 @@ def test_gradients_of_each_sample():
     assert torch.equal(ours, torchs)
 
 
+@pytest.mark.filterwarnings("ignore:`torch.jit.*is not supported")
 @pytest.mark.parametrize(
     "graph_of",
     [
+        lambda layer, x: torch.jit._script.script(layer).graph,
+        lambda layer, x: torch.jit._trace.trace(layer, x).graph,  # both are public up to torch 2.15
         lambda layer, x: torch.fx.symbolic_trace(layer).graph,
         lambda layer, x: torch.export.export(layer, (x,)).graph,
     ],
-    ids=["fx", "export"],
+    ids=["script", "trace", "fx", "export"],
 )
 def test_exported_graphs_have_torchs_operation(graph_of):
     graph = str(graph_of(MaxPool2d(), images(2, 3, 4, 4)))
