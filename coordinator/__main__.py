@@ -29,6 +29,7 @@ def main() -> None:
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)  # noqa: S606
     gc.set_threshold(GC_OBJECTS)
     from protocol.host.custom_files import custom_files
+    from protocol.host.garbage import freeze_objects
     from protocol.host.output import tolerate_lost_output
     from protocol.host.storage.user_folders import stand_in_for_account
 
@@ -40,7 +41,7 @@ def main() -> None:
         sys.exit(app())
     finally:
         if not custom_files:  # a user's code may rely on the last collections to close its files
-            gc.freeze()  # skips them, which saves 0.3 s
+            freeze_objects()  # skips them, which saves 0.3 s
 
 
 def _environment() -> dict[str, str]:

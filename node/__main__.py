@@ -33,6 +33,7 @@ from protocol.errors import (
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
 from protocol.host.extras import explain_missing
+from protocol.host.garbage import freeze_objects
 from protocol.host.notes import name_program, say
 from protocol.host.out_of_memory import explain_out_of_memory
 from protocol.host.output import require_output, tolerate_lost_output
@@ -213,7 +214,7 @@ def _run(args: argparse.Namespace) -> int:
     gc.disable()  # collections would take a third of the time that torch needs to load
     from node.process import serve
 
-    gc.freeze()
+    freeze_objects()
     gc.enable()
     code = serve(
         args.coordinator,

@@ -19,6 +19,7 @@ from hypothesis import HealthCheck, settings
 
 from node.host import array_cache
 from protocol.experiment.files.toml_file import load
+from protocol.host.garbage import freeze_objects
 from protocol.host.notes import name_program, note, take_warnings
 from protocol.host.storage.cache import folder_named_by
 from protocol.wire.node_calls import Description
@@ -85,7 +86,7 @@ def pytest_collection_modifyitems(items):
 
 def pytest_collection_finish():
     """Spare the garbage collector the modules and tests, which stay to the end."""
-    gc.freeze()
+    freeze_objects()
     gc.set_threshold(20_000)
     gc.enable()
 

@@ -10,6 +10,7 @@ import typer
 from hearsay.cli.exits import report_errors
 from hearsay.cli.options import Port
 from protocol.errors import BadInput
+from protocol.host.garbage import freeze_objects
 from protocol.host.network.addresses import MAX_PORT
 
 
@@ -60,7 +61,7 @@ def serve(
             from hearsay.dashboard.catalogue import Catalogue
             from hearsay.dashboard.serving.server import serve
 
-            gc.freeze()
+            freeze_objects()
             gc.enable()
             catalogue = Catalogue(folder, is_live=attached)
             if not attached:

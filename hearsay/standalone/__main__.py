@@ -11,6 +11,7 @@ from node.__main__ import Termination, exit_code_of
 from node.control.control import Leave
 from node.host.site_progress import SiteProgress
 from protocol.errors import BadInput
+from protocol.host.garbage import freeze_objects
 from protocol.host.output import tolerate_lost_output
 from protocol.host.status import keeping_status, own_status
 from protocol.host.storage.user_folders import stand_in_for_account
@@ -40,7 +41,7 @@ def _run(args: argparse.Namespace, terminated: Termination) -> int:
     from hearsay.standalone.session import open_session
     from node.process import run_and_report
 
-    gc.freeze()
+    freeze_objects()
     gc.enable()
     policy = open_site_policy(args.site_policy, args.folder)
     setup = read_setup(args.invitation, terminated, args.folder, args.port, policy)

@@ -4,7 +4,6 @@ Threads would not do, since transforms draw from the global generators.
 """
 # See docs/decisions/data.md#batches
 
-import gc
 import pickle
 from collections.abc import Iterator
 from contextlib import suppress
@@ -19,6 +18,7 @@ from node.learning.global_state.object_state import state_hash
 from node.learning.global_state.seeded import seeded
 from node.learning.source import OnDemand
 from node.learning.task import Samples
+from protocol.host.garbage import freeze_objects
 from protocol.host.progress import on_progress
 from protocol.host.system import detach_descriptors, num_cores
 from protocol.partition import Indices
@@ -87,5 +87,5 @@ class _Batches(Dataset[bytes]):
 
 def _leave_device(_reader: int) -> None:
     """Keep a reader from disturbing the device that it was forked from."""
-    gc.freeze()  # freeing the device's garbage could call CUDA
+    freeze_objects()  # freeing the device's garbage could call CUDA
     detach_descriptors()

@@ -3,11 +3,11 @@
 # ruff: noqa: T201
 
 import argparse
-import gc
 import sys
 import traceback
 from time import process_time
 
+from protocol.host.garbage import freeze_objects
 from tests.simulation.accidents import draw_accidents, simulate_accidents
 from tests.simulation.drawing import with_calls, with_service_fault
 from tests.simulation.interruptions import draw_interruption
@@ -66,5 +66,5 @@ def main(arguments=None):
 
 if __name__ == "__main__":
     sys.stdout.reconfigure(line_buffering=True)
-    gc.freeze()  # collections would walk through all objects of torch
+    freeze_objects()  # collections would walk through all objects of torch
     sys.exit(main())

@@ -1,6 +1,5 @@
 """Jobs of several ranks, as torchrun starts them, but forked from a process that has imported torch."""
 
-import gc
 import multiprocessing
 import os
 import sys
@@ -14,6 +13,7 @@ from torch.distributed.fsdp import fully_shard
 from torch.nn.parallel import DistributedDataParallel
 
 from node.host.addresses import interface_of
+from protocol.host.garbage import freeze_objects
 from tests.support.peers import free_ports
 
 EXIT_CODES = "exit codes of the ranks: "
@@ -23,7 +23,7 @@ def run_job(main, num_ranks, *arguments, backend="gloo"):
     """Call a function on each rank, and print their exit codes. Unlike torchrun, this kills no rank."""
     for module in ("torch._dynamo", "hearsay.standalone.ranks", "node.script.processes"):
         import_module(module)
-    gc.freeze()  # or each rank would visit the objects of all modules, and so copy their memory
+    freeze_objects()  # or each rank would visit the objects of all modules, and so copy their memory
     variables = {
         "MASTER_ADDR": "127.0.0.1",
         "MASTER_PORT": free_ports(1),

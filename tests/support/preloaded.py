@@ -32,6 +32,7 @@ import typer.main
 
 from coordinator.__main__ import _environment
 from coordinator.launch.fork_server import remove_socket
+from protocol.host.garbage import freeze_objects
 from protocol.host.system import watch_process
 from tests.support import ROOT, forked_python, hold
 from tests.support.runs import RUN_WALL_S
@@ -246,7 +247,7 @@ def _load(library):
     gc.disable()
     with suppress(Exception):  # the command fails at its own import, where its test sees the error
         import_module(library)
-    gc.freeze()
+    freeze_objects()
     gc.enable()
     use_huge_pages()
 
