@@ -269,7 +269,8 @@ def use_huge_pages():
 
 def fork_server(path, arguments, descriptors, *, usual=multiprocessing.util.spawnv_passfds):
     """Fork the server of devices instead of starting it anew; the resource tracker is started as usual."""
-    if "forkserver" not in arguments[-1]:
+    code, *further = arguments[arguments.index("-c") + 1 :]
+    if "forkserver" not in code:
         return usual(path, arguments, descriptors)
     pid = os.fork()
     if pid:
@@ -279,7 +280,8 @@ def fork_server(path, arguments, descriptors, *, usual=multiprocessing.util.spaw
         os.closerange(start, descriptor)
         start = descriptor + 1
     try:
-        exec(arguments[-1], {})  # noqa: S102  # the code that multiprocessing gives to a new Python
+        sys.argv = ["-c", *further]
+        exec(code, {})  # noqa: S102  # the code that multiprocessing gives to a new Python
     finally:
         os._exit(0)
 
