@@ -72,8 +72,9 @@ RULES = {
 
 @pytest.mark.parametrize("rule", RULES)
 def test_rule_combines_the_updates_of_the_sampled_devices_with_that_of_an_attacker(rule):
-    # The losses are symmetric, so with most other sizes two updates have the same score in Krum.
-    experiment = quadratic(devices=9, rounds=4, aggregation={"rule": rule, "participation": 0.6})
+    # The losses are symmetric, so other sizes give ties, which rounding would decide.
+    devices, share = (9, 0.6) if rule == "krum" else (7, 0.7)
+    experiment = quadratic(devices=devices, rounds=4, aggregation={"rule": rule, "participation": share})
     assert {0 in chosen(experiment, round_) for round_ in range(4)} == {True, False}
     expected = plain_loop(experiment, RULES[rule], flipped=[2])
     np.testing.assert_allclose(global_model(with_attack(experiment, FLIPS)), expected, atol=1e-5)
