@@ -69,11 +69,18 @@ def flower_weights(app, model, num_rounds, strategy="FedAvg", **options):
     from flwr.serverapp import strategy as strategies
 
     contexts = [Context(1, node, partition(node), RecordDict(), CONFIGS["run_config"]) for node in range(3)]
+    replies = {}
+
+    def push(messages):
+        for one in messages:
+            vars(one.metadata)["_message_id"] = name = one.object_id  # as Flower's own grids do
+            replies[name] = app(deepcopy(one), contexts[one.metadata.dst_node_id])
+        return list(replies)
+
     grid = SimpleNamespace(
         get_node_ids=lambda: range(3),
-        send_and_receive=lambda messages, **_: [
-            app(deepcopy(one), contexts[one.metadata.dst_node_id]) for one in messages
-        ],
+        push_messages=push,
+        pull_messages=lambda names: [replies.pop(name) for name in names],
     )
     arrays, config = ArrayRecord(model.state_dict()), ConfigRecord(CONFIGS["train_config"])
     server = getattr(strategies, strategy)(fraction_evaluate=0, **options)
