@@ -73,7 +73,7 @@ def flower_weights(app, model, num_rounds, strategy="FedAvg", **options):
 
     def push(messages):
         for one in messages:
-            vars(one.metadata)["_message_id"] = name = one.object_id  # as Flower's own grids do
+            vars(one.metadata)["_message_id"] = name = str(len(replies))  # a grid names messages
             replies[name] = app(deepcopy(one), contexts[one.metadata.dst_node_id])
         return list(replies)
 
