@@ -92,7 +92,10 @@ def _read_workbook(content: bytes, source: str, data: Data, expected: Sequence[s
         names = book.sheet_names
         if data.sheet and len(names) > 1:
             names = [names[k] for k in match_names([data.sheet], names).values()]
-        grids = {name: book.get_sheet_by_name(name).to_python(skip_empty_area=False) for name in names}
+        grids = {
+            name: book.get_sheet_by_name(name, load_merged_cells=False).to_python(skip_empty_area=False)
+            for name in names
+        }
     except CalamineError as error:
         raise BadInput(f"{source}: cannot be read ({shown(str(error))}); save it as xlsx or CSV") from error
     if not names:
