@@ -5,6 +5,7 @@ import signal
 import threading
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -231,9 +232,9 @@ def test_trainer_saves_ahead_of_the_run_and_returns_for_all_rounds(peers, train,
     assert_all_end_together(peers, 1 + num_ranks)
 
 
-def with_projection(is_late):
+def with_labels(is_late):
     model = nn.Linear(4, 1)
-    model.register_buffer("projection", torch.arange(16.0).view(4, 4) * (1 + is_late), persistent=False)
+    model.config = SimpleNamespace(id2label={0: "ill" if is_late else "healthy"})
     optimiser = torch.optim.SGD(model.parameters(), 0.01)
     with hearsay.join(model, optimiser, "invitation", folder="model") as peer:
         while peer.round < ROUNDS:
@@ -244,13 +245,13 @@ def with_projection(is_late):
                 signal.raise_signal(signal.SIGTERM)
 
 
-def test_site_that_returns_with_another_buffer_is_named(peers):
+def test_site_that_returns_with_other_labels_is_named(peers):
     invite(peers, IDEAL)
     for site in peers.sites:
-        site.start_python(call_of(with_projection, False))
+        site.start_python(call_of(with_labels, False))
     steady, preempted = peers.sites
     assert preempted.process.wait(RUN_WALL_S) == -signal.SIGTERM
-    assert "projection" not in steady.output()
-    preempted.start_python(call_of(with_projection, True))
+    assert "id2label" not in steady.output()
+    preempted.start_python(call_of(with_labels, True))
     finish(steady, preempted)
-    assert steady.output().count("projection") == 1
+    assert steady.output().count("id2label") == 1
