@@ -138,7 +138,7 @@ def python_in(image, code):
     return subprocess.check_output(command, text=True, timeout=COMMAND_WALL_S).strip()
 
 
-CPU_TORCH_BYTES = 720e6
+CPU_TORCH_BYTES = 730e6
 """The size of torch's build for CPUs in an image, with bytecode and without headers."""
 TORCH_BYTES = """
 from importlib.metadata import distributions
