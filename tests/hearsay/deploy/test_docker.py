@@ -385,16 +385,20 @@ def test_rendered_compose_file(images, tmp_path):
     shares, written = (1, 0.5, 0.25), tmp_path / "compose.yaml"
     command = [sys.executable, "-m", "coordinator", "render", "compose", tmp_path / "small.toml"]
     unlike = ["--set", "devices=3", "--set", "device.cpu_hz=[2e9, 1e9, 5e8]", "--set", "rounds=100"]
-    subprocess.run([*command, *unlike, "--cores", "1", "--no-build", "--out", written], check=True)
+    patient = ["--set", "runtime.liveness_wall_s=3600"]
+    subprocess.run([*command, *unlike, *patient, "--cores", "1", "--no-build", "--out", written], check=True)
     with project(tmp_path, written) as cluster:
         up = cluster("up", "-d")
         assert up.returncode == 0, up.stderr[-3000:]
         folder = cluster.folder()
         wait_until(lambda: events(folder, "report"), wall_s=COMMAND_WALL_S)
+        assert cluster("pause", "node-1").returncode == 0  # so the run cannot end before the restart
         user = str(folder.stat().st_uid)
         killed = cluster("exec", "-u", user, "node-0", "python3", "-c", KILL_NODE)
         # The end of the container may also kill the command that has caused it.
         assert killed.returncode in (0, 128 + signal.SIGKILL), killed.stderr
+        wait_until(lambda: events(folder, "returned"), wall_s=COMMAND_WALL_S)
+        assert cluster("unpause", "node-1").returncode == 0
         code, summary = cluster.finish()
         assert (code, summary["how"], summary["devices"], summary["rounds"]) == (0, "finished", 3, 100)
         assert [event["device"] for event in events(folder, "returned")] == [0]
