@@ -112,8 +112,10 @@ def project(folder, *files):
         os.chown(runs, OWNER, OWNER)
         folder.chmod(0o755)
     made = Cluster(f"hearsay-{os.getpid()}-{folder.name[-12:].strip('_-')}", runs, *files)
-    yield made
-    made("down", "--timeout", "1", "--volumes")
+    try:
+        yield made
+    finally:
+        made("down", "--timeout", "1", "--volumes")
 
 
 @pytest.fixture
