@@ -57,7 +57,7 @@ class User:
         self.folder = home / "project"
         self.folder.mkdir()
         self.uid = os.getuid() or OWNER
-        passed_on = ("DOCKER_HOST", "PIP_INDEX_URL", "TORCH_INDEX", "OMP_NUM_THREADS")
+        passed_on = ("DOCKER_HOST", "PIP_INDEX_URL", "TORCH_INDEX", "OMP_NUM_THREADS", "PYTHONPATH")
         self.environment = {name: os.environ[name] for name in passed_on if name in os.environ}
         self.environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         self.environment["HOME"] = str(home) if os.getuid() == 0 else os.environ["HOME"]
