@@ -189,7 +189,8 @@ import hearsay
 torch.manual_seed(hearsay.device_seed())
 model = torch.nn.Sequential(torch.nn.AdaptiveAvgPool2d(1), torch.nn.Flatten(), torch.nn.Linear(3, 2))
 optimiser = torch.optim.SGD(model.parameters(), lr=0.5)
-loader = torch.utils.data.DataLoader(images(256), 128, num_workers=2)  # 77 MB in each batch
+# Each batch has 77 MB. Python's default way to start the workers would run this file again.
+loader = torch.utils.data.DataLoader(images(256), 128, num_workers=2, multiprocessing_context="fork")
 with hearsay.join(model, optimiser) as peer:
     parts = {"model": model, "optimiser": optimiser, "peer": peer}
     file = Path(f"device-{peer.device}.pt")
