@@ -439,6 +439,7 @@ def join(
             raise BadInput("hearsay.join: got both optimiser and optimizer; pass one, or a list of several")
         _check_positional_arguments(model, optimiser, file)
         if file is not None or os.environ.get(NODE_VARIABLE):
+            _refuse_in_starting_child()
             peer._sigterm.start()
             stack.callback(peer._sigterm.stop)
         with _without_collections():
@@ -643,6 +644,17 @@ def is_invitation(file: Path) -> bool:
         raise BadInput(
             f"hearsay.join: {file}: cannot be read ({error.strerror}); name an experiment or an invitation"
         ) from error
+
+
+def _refuse_in_starting_child() -> None:
+    """Raise BadInput while multiprocessing imports the script again; it would replace the real device."""
+    from multiprocessing import current_process
+
+    if getattr(current_process(), "_inheriting", False):
+        raise BadInput(
+            "hearsay.join: a child process, such as a worker of a DataLoader, is running this script again; "
+            'put the training under `if __name__ == "__main__":`'
+        )
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """`hearsay.join` without a run, and its errors."""
 
+import multiprocessing
 import subprocess
 import sys
 from threading import Event
@@ -133,6 +134,12 @@ def test_first_tensor_that_differs_is_named():
 def test_what_cannot_be_averaged_is_named(given, words):
     with pytest.raises(hearsay.BadInput, match=words):
         rehearse(scripted(devices=2), script=lambda _: hearsay.join(*given()))
+
+
+def test_join_is_refused_while_a_child_process_imports_the_script(monkeypatch, tmp_path):
+    monkeypatch.setattr(multiprocessing.current_process(), "_inheriting", True, raising=False)
+    with pytest.raises(hearsay.BadInput, match="worker of a DataLoader"):
+        hearsay.join(None, None, tmp_path / "invitation")
 
 
 def test_second_join_under_launch_is_refused_without_connecting(monkeypatch):

@@ -24,7 +24,8 @@ import hearsay
 
 model = torch.nn.Sequential(torch.nn.Linear(4, 8).requires_grad_(False), torch.nn.Linear(8, 1))  # unseeded
 optimiser = torch.optim.SGD(model.parameters(), 0.01)
-loader = torch.utils.data.DataLoader(torch.randn(64, 4), batch_size=4, num_workers=1)
+samples = torch.randn(64, 4)
+loader = torch.utils.data.DataLoader(samples, 4, num_workers=1, multiprocessing_context="fork")
 peer = hearsay.join(model, optimiser)
 has_returned, back = peer.round > 0, pathlib.Path("back")
 for step, x in enumerate(itertools.cycle(loader)):

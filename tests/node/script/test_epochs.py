@@ -245,7 +245,7 @@ def test_a_lost_device_keeps_its_epochs_alive_until_it_returns(tmp_path):
     (tmp_path / "checkpoints").mkdir()
 
     def store(epoch, cut):
-        epochs.note_cut(cut)
+        epochs.note_cut(int(cut))
         epochs.files.keep_only(epochs.make_room(epoch), rank=0)
         for rank in (0, None):
             epochs.files.of(epoch, rank).touch()
