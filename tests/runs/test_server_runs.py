@@ -33,7 +33,7 @@ def test_after_the_death_of_the_server_all_resume_bit_for_bit(hearsay, small):
     run = hearsay(file, *SCAFFOLD, *settings, options=("--json", "--compare", "faultless"))
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
-    assert "it is the server" in stderr
+    assert "device 0: killed by SIGKILL; all devices start again" in stderr
     assert [0 < event["round"] <= 10 for event in run.events("resumed")] == [True]
     found, expected = run.parameters(), parameters(run.out / "compare/faultless")
     assert all(np.array_equal(found[name], expected[name]) for name in expected)

@@ -126,12 +126,12 @@ def test_sgd_learns_a_curve(init):
 
 @pytest.mark.processes
 @pytest.mark.parametrize("final_average", [True, False])
-def test_sampled_sites_are_all_scored_or_the_run_warns(init, tmp_path, final_average):
+def test_sampled_sites_are_all_scored(init, tmp_path, final_average):
     pd.DataFrame({"x": X[-99:], "label": X[-99:] > 0}).to_csv(tmp_path / "2.csv", index=False)
     experiment, _ = init(X > 0, "aggregation.participation=0.33", "rounds=2", name="{device}.csv")
     run = hearsay.run(experiment, {"aggregation.final_average": final_average}, out=tmp_path / "run")
-    assert run.rounds.groupby("device").tail(1)["accuracy"].notna().all() == final_average
-    assert any("of 3 sites" in line for line in run.summary.warnings) != final_average
+    assert run.rounds.groupby("device").tail(1)["accuracy"].notna().all()
+    assert not any("of 3 sites" in line for line in run.summary.warnings)
 
 
 def test_damping_scales_only_the_gradients_of_the_amplified_parts():

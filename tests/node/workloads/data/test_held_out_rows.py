@@ -132,7 +132,7 @@ def test_file_without_the_new_settings_keeps_its_rows_and_features(table):
 
 
 def test_windows_by_their_time_array(table):
-    arrays = windows(32) | {"start": np.datetime64("2024-01-01") - np.arange(150)}
+    arrays = windows(32) | {"start": np.datetime64("2024-01-01") - np.arange(150).astype("timedelta64[D]")}
     [data], schema = opened(table(arrays, time="start", test_by="time"))
     assert (data.rows.test.tolist(), schema.form.shape) == (list(range(30)), (2, 32))
 
