@@ -6,7 +6,9 @@ import signal
 
 import numpy as np
 import pytest
+import torch
 
+from coordinator.launch.resources.footprint import CUDA_BUILD_BYTES
 from tests.support.runs import RUN_WALL_S, node_arguments, parameters
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
@@ -127,8 +129,9 @@ def test_a_resume_on_a_smaller_host_chooses_workers_unless_processes_were_asked_
         "run", small, "--set=devices=4", "--set=rounds=1", *asked, "--out", out, "--no-figure"
     )
     assert "share worker" not in first.communicate(RUN_WALL_S)[1]
+    free_bytes = 5e8 + CUDA_BUILD_BYTES * bool(torch.version.cuda)
     small_host = (
-        "from protocol.host import memory; memory.free_memory_bytes = lambda: 5e8\n"
+        f"from protocol.host import memory; memory.free_memory_bytes = lambda: {free_bytes}\n"
         "from coordinator.launch.resources import host_share; host_share.usable_cores = lambda: 1"
     )
     second = commands.start("resume", out, "--rounds=2", "--no-figure", before=small_host)

@@ -18,7 +18,7 @@ from coordinator.results.log.choice_totals import ChoiceTotals
 from coordinator.results.log.events import Consensus, MeanEvaluated, Thinned
 from coordinator.results.log.totals import LinkTotals
 from protocol.wire.choice import Choice
-from protocol.wire.messages.from_device import ClientScore, Report
+from protocol.wire.messages.from_device import ClientScore, Report, Scored
 
 ROUND_COLUMNS = (
     "device",
@@ -61,8 +61,12 @@ def rounds(run: History) -> pd.DataFrame:
     charges: dict[tuple[int, int], dict[str, float]] = {}
     clients: dict[tuple[int, int], dict[str, float]] = {}
     of_mean: dict[int, dict[str, float]] = {}
+    last_rows: dict[int, int] = {}
+    final: dict[int, dict[str, float]] = {}
     on_air = _OnAir(run)
     for event in run.events:
+        if isinstance(event, Scored) and event.device in last_rows:
+            final.setdefault(last_rows[event.device], {}).update(event.metrics)
         if isinstance(event, MeanEvaluated):
             of_mean[event.round] = event.metrics
         if isinstance(event, Consensus):
@@ -83,6 +87,7 @@ def rounds(run: History) -> pd.DataFrame:
             on_air.add(event)
             if event.choice:
                 choices[len(rows)] = event.choice
+            last_rows[event.device] = len(rows)
             rows.append(
                 (
                     event.device,
@@ -101,6 +106,8 @@ def rounds(run: History) -> pd.DataFrame:
             )
     columns = [*ROUND_COLUMNS[:4], *map(metric_column, names), *ROUND_COLUMNS[4:]]
     table = pd.DataFrame(rows, columns=columns)
+    for row, metrics in final.items():
+        table.loc[row, list(map(metric_column, metrics))] = list(metrics.values())
     if choices:
         table = table.join(_decisions(choices).rename(columns=lambda name: _policy_column(name, run)))
     table = table.sort_values("device", kind="stable", ignore_index=True)

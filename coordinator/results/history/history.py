@@ -131,6 +131,8 @@ class History(Attendance):
                     totals.metrics | event.metrics,
                     event.classes or totals.classes,
                 )
+                for name, value in event.metrics.items():
+                    self._curve(name).replace(event.device, max(totals.last_round, 0), value)
             case Thinned():
                 self.devices[event.device].extend(event.totals)
                 self.influence.add_thinned(event)
@@ -245,14 +247,16 @@ class History(Attendance):
             self._last_classes.setdefault(report.round, {})[report.device] = report.classes
         for name, value in (report.metrics | {LOSS: report.loss}).items():
             if value is not None:
-                if name not in self.curves:
-                    self.curves[name] = ThinnedSeries(
-                        self.num_devices, () if name == LOSS else self.started.num_test
-                    )
-                    self._choose_score()
-                self.curves[name].add(report.device, report.round, value)
+                self._curve(name).add(report.device, report.round, value)
                 rounds = self._last_rounds.setdefault(name, {})
                 rounds.setdefault(report.round, {})[report.device] = value
+
+    def _curve(self, name: str) -> ThinnedSeries:
+        """Return the curve of the loss or a metric, which begins with its first value."""
+        if name not in self.curves:
+            self.curves[name] = ThinnedSeries(self.num_devices, () if name == LOSS else self.started.num_test)
+            self._choose_score()
+        return self.curves[name]
 
     def _choose_score(self) -> None:
         """Choose the score of scripts among the metrics that they have logged so far."""

@@ -61,6 +61,11 @@ class ThinnedSeries:
         sums[-2] += round_ + 1
         sums[-1] += 1
 
+    def replace(self, device: int, round_: int, value: float) -> None:
+        """Make a value the only one of a device in the block of a round."""
+        self._sums.values[self._sums.row_of(round_), 2 * device : 2 * device + 2] = 0
+        self.add(device, round_, value)
+
     def over(
         self, devices: Sequence[int], num_rounds: int | None = None, ended: Collection[int] = ()
     ) -> DeviceCurve:

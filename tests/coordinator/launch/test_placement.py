@@ -529,8 +529,10 @@ def test_run_with_an_unusable_gpu(hearsay, small, tmp_path, monkeypatch, has_sit
     refused = hearsay(file, "resources.gpus=[0]", out="refused")
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
-    line = f"torch {torch.__version__} is built without CUDA; install a build with CUDA"
-    assert f"devices compute on the CPU: {line}" in json.loads(stdout)["warnings"]
+    start = "devices compute on the CPU: "
+    [line] = (one.removeprefix(start) for one in json.loads(stdout)["warnings"] if one.startswith(start))
+    assert line.startswith(f"torch {torch.__version__} ")
+    assert ("cannot start CUDA" if torch.version.cuda else "is built without CUDA; install a build") in line
     code, stdout, stderr = refused.finish()
     assert (code, stdout) == (EXIT_BAD_INPUT, "")
     assert stderr == f"hearsay: {line}\n"

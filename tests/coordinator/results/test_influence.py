@@ -83,7 +83,10 @@ def changed_and_reached(folder, rng, draw):
         if first.parameters[name].tobytes() != second.parameters[name].tobytes()
     }
     influence = history(events_of(experiment, first)).influence
-    return changed, {device for device in range(DEVICES) if influence.of(device) >> source & 1}, settings
+    reached = {device for device in range(DEVICES) if influence.of(device) >> source & 1}
+    if experiment.hands_out_final_model and 0 in reached:  # after the rounds, which alone count as reach
+        reached = set(range(DEVICES))
+    return changed, reached, settings
 
 
 def some_of(rng, features):

@@ -27,7 +27,7 @@ def log(cut, *, devices=2, why="wall", traffic=DOWN, is_real=True, rounds=ROUNDS
 
     last: device -> number of rounds that it reports.
     """
-    events = [STARTED.model_copy(update={"pids": (1,) * devices})]
+    events = [STARTED.model_copy(update={"pids": (1,) * devices, "num_samples": (4,) * devices})]
     for round_ in range(rounds):
         for a in (a for a in range(devices) if round_ < (last or {}).get(a, rounds)):
             others = {b: cut(min(a, b), max(a, b), round_) for b in range(devices) if b != a}
@@ -128,7 +128,7 @@ def test_progress_never_runs_backwards():
 
 
 def test_run_whose_neighbours_never_join_is_not_valid():
-    started = STARTED.model_copy(update={"pids": (1, 0), "absent": (1,)})
+    started = STARTED.model_copy(update={"num_samples": (4, 0), "pids": (1, 0), "absent": (1,)})
     summary = summary_of([started, *(make_report(0, round_, links={}) for round_ in range(ROUNDS))])
     assert "no neighbour joined in time" in summary.invalid_reason
 

@@ -45,7 +45,7 @@ COMMAND_LINES = {
     "launch experiment.toml --lr 3 -- python train.py": "-- python train.py --lr",
     "run rounds=3": "a setting needs --set",
     "resume runs/first --set seed=1": "a run keeps its settings",
-    "link --fading awgn": "did you mean 'none'?",
+    "link --fading awgn": "expected none, rayleigh",
     "bench latency --quick python train.py": "hearsay bench latency --quick -- python train.py",
     "bench latency --processor cuda": "did you mean 'gpu'?",
     "launch --nproc_per_node=4 train.py": "use --set devices=4",
