@@ -241,7 +241,8 @@ def _dates(low: float, high: float, date_format: str, *, has_clock: bool) -> Fie
     days = [np.datetime64(int(np.floor(one)), "D") for one in (low, high)]
     period = "datetime64[Y]" if high - low > 30 * MAX_MONTHS else "datetime64[M]"
     first = days[0].astype(period).astype("datetime64[D]")
-    last = (days[1].astype(period) + 1).astype("datetime64[D]") - 1
+    following = (days[1].astype(period).astype(np.int64) + 1).astype(period)
+    last = following.astype("datetime64[D]") - np.timedelta64(1, "D")
     ends = [datetime.fromisoformat(str(day)) for day in (first, last)]
     declared: Field = {"type": "datetime" if has_clock else "date"}
     if "%" in date_format:
