@@ -141,7 +141,7 @@ class Objects:
         return name
 
     def _placed(self, name: str) -> str:
-        """Keep a snapshot under its own file name, or that of the object which it replaces; return that."""
+        """Register a serialised object, and return its file name: that of any stored one it replaces."""
         own = Path(name.rpartition(":")[0]).name
         file, snapshot = self._replacements.place(own, snapshots[own])
         self._snapshots[file] = snapshots[file] = snapshot

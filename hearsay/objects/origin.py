@@ -17,7 +17,7 @@ from protocol.components.public_classes import FIRST_MODULES
 
 _OURS = ("hearsay", "protocol", "node", "coordinator")
 _GLOBAL_LOADS = ("LOAD_GLOBAL", "LOAD_FROM_DICT_OR_GLOBALS")
-"""The second serves the annotations and type parameters within a class."""
+"""Bytecode instructions that read a global variable; annotations within a class use the second."""
 
 
 def is_users(module: ModuleType | None) -> bool:

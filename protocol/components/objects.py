@@ -79,7 +79,7 @@ class Header(BaseModel):
         return bool(self.withheld) or self.has_foreign_hash
 
     def line(self) -> bytes:
-        """Return the first line of an object file."""
+        """Return this header as the line of JSON that precedes the pickle in an object file."""
         return f"{self.model_dump_json()}\n".encode()
 
 
@@ -121,7 +121,7 @@ def read_header(file: Path) -> Header:
 
 
 def require_complete(file: Path) -> None:
-    """Raise BadInput if this process lacks an object, or values of it."""
+    """Raise BadInput if the user must pass a stored component again: for its bytecode or its data."""
     header = read_header(file)
     if header.has_foreign_bytecode and file.name not in snapshots:
         raise _foreign(header, _RESUME)
@@ -203,7 +203,7 @@ class _StoredObject:
         return next(filter(Path.is_file, (Path(folder, self.file.name) for folder in folders)), None)
 
     def _newest(self) -> tuple[Header, bytes | Path]:
-        """Return header and pickle of the object that was passed again, or else of the stored one."""
+        """Return header and pickle of the component: as the user has passed it again, or else as stored."""
         if self.header.takes_loan:
             if snapshot := snapshots.get(self.file.name):
                 return snapshot.header, snapshot.complete

@@ -3,9 +3,8 @@
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, TypeVarTuple
+from typing import Any
 
-Arguments = TypeVarTuple("Arguments")
 _results = ContextVar[dict[object, Any]]("results")
 """Each device of a worker is a greenlet, and so has its own value."""
 

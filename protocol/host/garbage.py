@@ -6,7 +6,7 @@ import sys
 
 
 def freeze_objects() -> None:
-    """Exempt all present objects from collections, including those at the exit."""
+    """Call `gc.freeze`, so that garbage collections skip all existing objects, also at the exit."""
     gc.freeze()
 
 

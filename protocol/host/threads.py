@@ -6,12 +6,9 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from threading import Thread, current_thread
-from typing import TypeVarTuple
 
 from protocol.errors import EXIT_FAILED
 from protocol.host.out_of_memory import explain_out_of_memory
-
-Arguments = TypeVarTuple("Arguments")
 
 
 def start_thread[*Arguments](

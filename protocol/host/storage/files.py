@@ -44,7 +44,7 @@ def atomic_file(file: Path, *, flushed: bool = False) -> Iterator[Path]:
 
 
 def is_file(path: Path) -> bool:
-    """Return whether a file exists. Unlike `Path.is_file`, this raises OSError if its folder is closed."""
+    """Return whether a file exists. Unlike `Path.is_file`, this raises OSError if permission is denied."""
     try:
         return S_ISREG(path.stat().st_mode)
     except FileNotFoundError, NotADirectoryError:
