@@ -9,6 +9,7 @@ from importlib import import_module
 from protocol.experiment.files.overrides import with_overrides
 
 MODULES = (
+    "bs4",  # decodes the experiment file
     "node.commands.describe",
     "node.lifecycle.device_options",
     "node.process",

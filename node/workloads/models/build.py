@@ -7,6 +7,7 @@ from contextlib import ExitStack, suppress
 import torch
 from torch import nn
 from torch.nn.parameter import is_lazy
+from torch.overrides import TorchFunctionMode
 
 from node.host.turns import of_worker
 from node.learning.global_state.seeded import seeded
@@ -69,6 +70,22 @@ class _Networks(dict[object, tuple[bytes, torch.Tensor]]):
     """The small built-in networks of a worker: each pickled without values, and its initial parameters."""
 
 
+class _SkipInitialisation(TorchFunctionMode):
+    """Skips the functions of `nn.init`. On meta tensors they import SymPy, which takes half a second."""
+
+    def __torch_function__(
+        self,
+        func: Callable[..., object],
+        types: object,
+        args: tuple[object, ...] = (),
+        kwargs: dict[str, object] | None = None,
+    ) -> object:
+        kwargs = kwargs or {}
+        if getattr(func, "__module__", None) == nn.init.__name__:
+            return kwargs["tensor"]
+        return func(*args, **kwargs)
+
+
 def _build_network(
     model: Model, sample_shape: tuple[int, ...], num_outputs: int, seed: int
 ) -> tuple[nn.Module, torch.Tensor]:
@@ -81,7 +98,7 @@ def _build_network(
         x = built[key][1].clone()
         _become_views_(module, x.data)
         return module, x
-    with torch.device("meta"):  # shapes only: allocates nothing and leaves the global generator alone
+    with torch.device("meta"), _SkipInitialisation():  # shapes only: allocates and draws nothing
         module = NETWORKS[model.kind](model, sample_shape, num_outputs)
     size = sum(p.numel() for p in module.parameters())
     subject = f"model.kind = {model.kind}: {size:,} parameters"

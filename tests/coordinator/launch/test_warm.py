@@ -19,6 +19,9 @@ before = set(sys.modules)
 import coordinator.launch.describe, coordinator.launch.local
 import node.__main__, node.commands.describe, node.process
 from protocol.experiment.files.inactive import defaults
+from protocol.host.storage.text_file import decode_text
+
+decode_text(b"rounds = 1", "experiment.toml")
 print(*set(sys.modules) - before, threading.active_count(), defaults.cache_info().currsize > 0)
 """
 
@@ -33,16 +36,20 @@ def test_forked_processes_import_nothing_more():
 
 BUILT_IN_RUNS = """\
 import sys
+from node.workloads.models.build import NETWORKS, build
+from protocol.experiment.sections.learning import Model
 from tests.support.rehearsal import experiment_of, rehearse
 
 for optimiser in ("sgd", "adamw"):
     settings = {"training": {"optimiser": optimiser}, "device": {"cycles_per_sample": "auto"}}
     rehearse(experiment_of(devices=2, rounds=1, **settings))
-print("torch._dynamo" in sys.modules)
+for kind in NETWORKS:
+    build(Model(kind=kind), (1, 8, 8), 10, seed=1)
+print(*{"sympy", "torch._dynamo"} & set(sys.modules))
 """
 
 
 @pytest.mark.processes
 def test_built_in_components_need_no_compiler():
     command = [sys.executable, "-c", BUILT_IN_RUNS]
-    assert subprocess.check_output(command, cwd=ROOT, text=True, timeout=RUN_WALL_S) == "False\n"
+    assert subprocess.check_output(command, cwd=ROOT, text=True, timeout=RUN_WALL_S) == "\n"
