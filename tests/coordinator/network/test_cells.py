@@ -5,7 +5,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from coordinator.network.edge_list import read_edges
+from coordinator.network.edge_list import read_edges, read_weighted_edges
 from coordinator.network.snr_matrix import read_snr_matrix
 from protocol.errors import BadInput
 
@@ -73,6 +73,15 @@ def test_other_tables_are_not_taken_for_edges(tmp_path, write):
     write(tmp_path / "edges")
     with pytest.raises(BadInput, match=r"edges:\d: .*source and target"):
         read_edges(tmp_path / "edges", 4)
+
+
+def test_decimal_commas_in_rows_with_different_numbers_of_tabs(tmp_path):
+    file = tmp_path / "edges"
+    file.write_text("Links\nsource\ttarget\tweight\tnote\n0\t1\t0,5\t\n1\t2\t0,25\troof\n")
+    assert read_weighted_edges(file, 3) == [(0, 1, 0.5), (1, 2, 0.25)]
+    file.write_text("source\ttarget\tweight\tnote\n0\t1\t0,5\n1\t2\t0,25\troof\n")
+    with pytest.raises(BadInput, match=r"edges:2: '0 1 0\.5' is not an edge"):
+        read_weighted_edges(file, 3)
 
 
 @pytest.mark.parametrize("writer", MATRIX_WRITERS)
