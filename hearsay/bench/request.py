@@ -13,6 +13,7 @@ from hearsay.bench.prediction import require_predictable
 from hearsay.deploy.compose_input import ComposeInput
 from hearsay.deploy.user_mounts import parse_mounts
 from hearsay.sweeps.points.axes import Axis, Texts, combinations
+from hearsay.sweeps.points.ranges import parse_whole
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.methods import METHODS
@@ -92,8 +93,8 @@ def with_defaults(options: Options, typed: Container[str], *, quick: bool) -> Op
 def parse_request(options: Options) -> Request:
     """Return the cases for all combinations of the options; raises BadInput."""
     _refuse_conflicts(options)
-    rounds = _whole("rounds", options.rounds, MIN_ROUNDS, MAX_ROUNDS)
-    repeats = _whole("repeats", options.repeats, 1, MAX_REPEATS)
+    rounds = parse_whole("rounds", options.rounds, MIN_ROUNDS, MAX_ROUNDS)
+    repeats = parse_whole("repeats", options.repeats, 1, MAX_REPEATS)
     request = (_built_in_request if options.is_built_in else _own_request)(options, rounds, repeats)
     if options.link is None:
         return request
@@ -189,23 +190,12 @@ def _value(option: str, word: str, options: Options) -> str:
         return parse_params(word)
     if option == "devices":
         hint = " for the built-in ring; for fewer, name an experiment file or a script"
-        return str(_whole(option, word, MIN_DEVICES if options.is_built_in else 1, MAX_DEVICES, if_few=hint))
+        least = MIN_DEVICES if options.is_built_in else 1
+        return str(parse_whole(option, word, least, MAX_DEVICES, if_few=hint))
     if word not in _KNOWN[option]:
         meant = "gpu" if word == "cuda" else word  # by its letters, cpu would be nearer
         raise BadInput(f"--{option} {word}: unknown value; {nearest(meant, _KNOWN[option])}")
     return word
-
-
-def _whole(option: str, text: str, least: int, most: int, *, if_few: str = "") -> int:
-    """Parse a whole number in a range; if_few: the end of the message for a positive number below it."""
-    try:
-        number = int(text)
-    except ValueError:
-        number = -1
-    if not least <= number <= most:
-        hint = if_few if 0 < number < least else ""
-        raise BadInput(f"--{option} {text}: expected a whole number from {least} to {most:,}{hint}")
-    return number
 
 
 def _overrides(choice: Texts) -> list[str]:

@@ -21,7 +21,6 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.resolve import parse
 from protocol.experiment.files.stages import last_stage
 from protocol.experiment.files.toml_file import by_content
-from protocol.experiment.sections.learning import MAX_CALIBRATION_ROUNDS
 from protocol.stored.reading import stored_experiment
 from protocol.theory.calibration import CalibrationRound, CalibrationSums, variance_of_two
 from protocol.wire.messages.from_device import Calibration, Report
@@ -48,17 +47,6 @@ class NullView:
 
     def tick(self) -> None:
         """Draw nothing."""
-
-
-def parse_calibration_rounds(text: str) -> int:
-    """Parse the value of --calibrate; raises BadInput."""
-    try:
-        num_rounds = int(text)
-    except ValueError:
-        num_rounds = 0
-    if not 1 <= num_rounds <= MAX_CALIBRATION_ROUNDS:
-        raise BadInput(f"--calibrate {text}: expected a whole number from 1 to {MAX_CALIBRATION_ROUNDS:,}")
-    return num_rounds
 
 
 def run_calibration(experiment: Experiment, num_rounds: int, interrupt: Interrupt) -> Experiment:

@@ -1,4 +1,4 @@
-"""Ranges on the command line: FIRST:LAST:STEP, both ends included."""
+"""Ranges on the command line: FIRST:LAST:STEP with both ends included, and numbers within limits."""
 
 from decimal import Decimal, InvalidOperation
 from math import isinf
@@ -28,6 +28,21 @@ def parse_range(text: str, *, where: str, max_values: int) -> tuple[Decimal, ...
         ends = last - left_over
         raise BadInput(f"{where}: steps of {step:f} from {first:f} end at {ends:f}, not at {last:f}")
     return tuple(first + k * step for k in range(int(num_steps) + 1))
+
+
+def parse_whole(option: str, text: str, least: int, most: int, *, if_few: str = "") -> int:
+    """Parse the value of an option, a whole number in a range; raises BadInput.
+
+    if_few: the end of the message for a positive number below the range.
+    """
+    try:
+        number = int(text)
+    except ValueError:
+        number = -1
+    if not least <= number <= most:
+        hint = if_few if 0 < number < least else ""
+        raise BadInput(f"--{option} {text}: expected a whole number from {least} to {most:,}{hint}")
+    return number
 
 
 def _number(text: str, where: str) -> Decimal:
