@@ -31,6 +31,7 @@ from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs
 from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput, nearest
+from protocol.experiment.files.inactive import defaults, find_inactive
 from protocol.experiment.files.variants import KEY as VARIANT
 from protocol.radio.analog_values import ERRORS
 from protocol.wire.messages.from_device import Report
@@ -186,7 +187,7 @@ def read_curves(
 
 
 def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
-    """Raise BadInput unless the setting of the horizontal axis is a number in all runs."""
+    """Raise BadInput unless the setting of the horizontal axis is a number in all runs, and has an effect."""
     known = {key for run in runs for key in (*run.axes, *run.settings)}
     if x not in known:
         raise BadInput(f"--x {x}: {nearest(x, [*X_COLUMNS, *known])}")
@@ -194,7 +195,14 @@ def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
         value = run.value(x)
         if run.settings and (not isinstance(value, int | float) or isinstance(value, bool)):
             found = "no such setting" if value is None else f"the value {label(value)}"
-            raise BadInput(f"--x {x}: the run {run.folder} has {found}; name a numeric setting")
+            raise BadInput(
+                f"--x {x}: the run {run.folder} has {found}; name a numeric setting, or leave out --x"
+            )
+    # A setting without effect has its default, which must not be shown as a condition of the runs.
+    is_varied = any(x in run.axes for run in runs) or len({run.value(x) for run in runs if run.settings}) > 1
+    unused = [find_inactive({**defaults(), **run.settings}, x) for run in runs if run.settings]
+    if not is_varied and unused and unused[0] and all(unused):
+        raise BadInput(f"--x {x}: name a setting that the runs vary; {unused[0].text}")
 
 
 def _stored_results(summary: Summary | None) -> dict[str, float | None]:
