@@ -26,6 +26,9 @@ class FusedOptimiser:
         self.param_groups: list[dict[str, Any]] = [{"params": self._parameters, "lr": training.learning_rate}]
         self.state: dict[int, dict[str, torch.Tensor]] = {}
         """Momentum or moment estimates, by the index of their parameter."""
+        is_plain = training.optimiser == "sgd" and not (training.momentum or training.weight_decay)
+        self._only_adds = is_plain and all(p.is_cpu for p in self._parameters)
+        """Plain SGD is one addition, which on a CPU takes half the time of the fused kernel."""
 
     def zero_grad(self) -> None:
         """Forget the gradients."""
@@ -34,6 +37,15 @@ class FusedOptimiser:
 
     def step(self) -> None:
         """Update the parameters that have a gradient."""
+        with torch.set_grad_enabled(False):
+            if not self._only_adds:
+                self._step_fused()
+                return
+            for p in self._parameters:
+                if p.grad is not None:
+                    p.add_(p.grad, alpha=-self.param_groups[0]["lr"])
+
+    def _step_fused(self) -> None:
         training = self._training
         gradients = {index: p.grad for index, p in enumerate(self._parameters) if p.grad is not None}
         trained = [self._parameters[index] for index in gradients]
@@ -43,20 +55,19 @@ class FusedOptimiser:
             "maximize": False,
             "fused": all(map(_can_fuse, (*trained, *gradients.values()))),
         }
-        with torch.set_grad_enabled(False):
-            if training.optimiser == "sgd":
-                momenta: list[Any] = [None] * len(trained)
-                if training.momentum:
-                    momenta = self._kept("momentum_buffer", gradients)
-                options |= {"momentum": training.momentum, "dampening": 0.0, "nesterov": False}
-                sgd(trained, list(gradients.values()), momenta, **options)
-            else:
-                means, squares, steps = (
-                    self._kept(name, gradients) for name in ("exp_avg", "exp_avg_sq", "step")
-                )
-                beta1, beta2 = training.adamw_betas
-                options |= {"beta1": beta1, "beta2": beta2, "eps": ADAMW_EPSILON, "amsgrad": False}
-                adamw(trained, list(gradients.values()), means, squares, [], steps, **options)
+        if training.optimiser == "sgd":
+            momenta: list[Any] = [None] * len(trained)
+            if training.momentum:
+                momenta = self._kept("momentum_buffer", gradients)
+            options |= {"momentum": training.momentum, "dampening": 0.0, "nesterov": False}
+            sgd(trained, list(gradients.values()), momenta, **options)
+        else:
+            means, squares, steps = (
+                self._kept(name, gradients) for name in ("exp_avg", "exp_avg_sq", "step")
+            )
+            beta1, beta2 = training.adamw_betas
+            options |= {"beta1": beta1, "beta2": beta2, "eps": ADAMW_EPSILON, "amsgrad": False}
+            adamw(trained, list(gradients.values()), means, squares, [], steps, **options)
 
     def _kept(self, name: str, indices: Iterable[int]) -> list[torch.Tensor]:
         """Return one entry of the state of some parameters; it begins at zero."""

@@ -48,7 +48,8 @@ class Planner:
             cost_estimate = cost_estimate.model_copy(update=unknown)
         self._exchange_j = RunningMean(cost_estimate.exchange_j)
         # Unless frames say when devices were ready, waiting counts as part of the exchange.
-        waiting_air_s = cost_estimate.waiting_air_s if experiment.announces_steps else 0.0
+        self._announces_steps = experiment.announces_steps
+        waiting_air_s = cost_estimate.waiting_air_s if self._announces_steps else 0.0
         self._waiting_air_s = RunningMean(waiting_air_s)
         self._exchange_air_s = RunningMean(
             cost_estimate.exchange_air_s + cost_estimate.waiting_air_s - waiting_air_s
@@ -118,7 +119,7 @@ class Planner:
     @property
     def mean_local_steps(self) -> float:
         """Mean of this round's local steps over the devices that train; 0: not known."""
-        return self._mean if self._experiment.announces_steps else 0.0
+        return self._mean if self._announces_steps else 0.0
 
     @property
     def relays(self) -> bool:
@@ -130,7 +131,7 @@ class Planner:
         """Set the local steps of this round; return False if the budgets do not even cover the exchange."""
         if self._policy:
             self._radio.choice = self._policy.begin_work(round_, self._radio.private)
-            if round_ == 0 and (self._has_budget or self._experiment.announces_steps):
+            if round_ == 0 and (self._has_budget or self._announces_steps):
                 self._mean, waiting_air_s = self._policy.first_round()
                 self._expect_waiting(waiting_air_s)
         if not self._has_budget:
@@ -173,7 +174,7 @@ class Planner:
         """Decide the next round's local steps; return the statistics that the other devices need for it."""
         self._began = self._radio.spent_j, self._radio.air_s
         wanted = self._wanted
-        if self._experiment.announces_steps:
+        if self._announces_steps:
             wanted = self._decide(round_ + 1, exchange_max_energy_j)
         if not self._policy:  # with one, the configured steps remain the limit
             self._wanted = wanted
@@ -235,7 +236,7 @@ class Planner:
 
     def _expect_waiting(self, air_s: float) -> None:
         """Add the wait for slower devices to the expected costs, before any have been measured."""
-        (self._waiting_air_s if self._experiment.announces_steps else self._exchange_air_s).mean += air_s
+        (self._waiting_air_s if self._announces_steps else self._exchange_air_s).mean += air_s
         self._exchange_j.mean += self._radio.hardware.idle_power_w * air_s
 
     def _why_short(self, number: int, exchange_max_energy_j: float) -> str:
