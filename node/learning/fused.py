@@ -26,9 +26,6 @@ class FusedOptimiser:
         self.param_groups: list[dict[str, Any]] = [{"params": self._parameters, "lr": training.learning_rate}]
         self.state: dict[int, dict[str, torch.Tensor]] = {}
         """Momentum or moment estimates, by the index of their parameter."""
-        is_plain = training.optimiser == "sgd" and not (training.momentum or training.weight_decay)
-        self._only_adds = is_plain and all(p.is_cpu for p in self._parameters)
-        """Plain SGD is one addition, which on a CPU takes half the time of the fused kernel."""
 
     def zero_grad(self) -> None:
         """Forget the gradients."""
@@ -37,13 +34,15 @@ class FusedOptimiser:
 
     def step(self) -> None:
         """Update the parameters that have a gradient."""
+        training = self._training
+        is_plain_sgd = training.optimiser == "sgd" and not (training.momentum or training.weight_decay)
         with torch.set_grad_enabled(False):
-            if not self._only_adds:
+            if is_plain_sgd and self._parameters[0].is_cpu:  # there, the fused kernel takes twice as long
+                for p in self._parameters:
+                    if p.grad is not None:
+                        p.add_(p.grad, alpha=-self.param_groups[0]["lr"])
+            else:
                 self._step_fused()
-                return
-            for p in self._parameters:
-                if p.grad is not None:
-                    p.add_(p.grad, alpha=-self.param_groups[0]["lr"])
 
     def _step_fused(self) -> None:
         training = self._training
