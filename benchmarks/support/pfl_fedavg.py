@@ -4,6 +4,7 @@ It runs in the peers' environment, in the folder that has the models, and import
 """
 
 import argparse
+import asyncio
 import gzip
 import json
 import runpy
@@ -100,6 +101,7 @@ def main() -> None:
     evaluated = {*range(0, num_rounds, training["evaluate_every"]), num_rounds}
     evaluation = Evaluation(model.network, *read_images(args.images, "t10k", rows["test"]), evaluated)
     clients = FederatedDataset(client, get_user_sampler("random", list(range(num_clients))))
+    asyncio.set_event_loop(asyncio.new_event_loop())  # pfl expects one, which Python no longer creates
     FederatedAveraging().run(
         algorithm_params=NNAlgorithmParams(
             central_num_iterations=num_rounds,
