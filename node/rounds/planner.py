@@ -47,8 +47,8 @@ class Planner:
             unknown = {"exchange_j": exchange_j, "waiting_air_s": 0.0, "mean_local_steps": 0.0}
             cost_estimate = cost_estimate.model_copy(update=unknown)
         self._exchange_j = RunningMean(cost_estimate.exchange_j)
-        # Unless frames say when devices were ready, waiting counts as part of the exchange.
         self._announces_steps = experiment.announces_steps
+        # Unless frames say when devices were ready, waiting counts as part of the exchange.
         waiting_air_s = cost_estimate.waiting_air_s if self._announces_steps else 0.0
         self._waiting_air_s = RunningMean(waiting_air_s)
         self._exchange_air_s = RunningMean(

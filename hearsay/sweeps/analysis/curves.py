@@ -187,7 +187,7 @@ def read_curves(
 
 
 def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
-    """Raise BadInput unless the setting of the horizontal axis is a number in all runs, and has an effect."""
+    """Raise BadInput unless the setting `x` of `--x` is numeric in all runs, and is varied or affects one."""
     known = {key for run in runs for key in (*run.axes, *run.settings)}
     if x not in known:
         raise BadInput(f"--x {x}: {nearest(x, [*X_COLUMNS, *known])}")

@@ -1,4 +1,4 @@
-"""Ranges on the command line: FIRST:LAST:STEP with both ends included, and numbers within limits."""
+"""Parses numeric command-line arguments: inclusive ranges FIRST:LAST:STEP, and integers with limits."""
 
 from decimal import Decimal, InvalidOperation
 from math import isinf

@@ -71,7 +71,10 @@ class _Networks(dict[object, tuple[bytes, torch.Tensor]]):
 
 
 class _SkipInitialisation(TorchFunctionMode):
-    """Skips the functions of `nn.init`. On meta tensors they import SymPy, which takes half a second."""
+    """Context manager in which the constructors of layers leave their weights uninitialised.
+
+    On meta tensors, the functions of `nn.init` import SymPy, which takes half a second in each process.
+    """
 
     def __torch_function__(
         self,
