@@ -114,8 +114,11 @@ def read_curves(
     if band == "device" and y == CONSENSUS:
         raise BadInput("--band device: all devices share one consensus distance; use --band seed")
     runs = read_study_runs([run for folder in folders for run in runs_in(folder)], names)
+    notes = [*sweep_notes(runs), *run_notes(runs)]
     if x and x not in X_COLUMNS:
         _check_setting(runs, x)
+        runs, repeated_notes = _at_each_value(runs, x)
+        notes += repeated_notes
     groups = group_runs(runs, x)
     title, texts, unnamed = label_groups(groups, labels)
     errors = {CONSENSUS, *ERRORS}
@@ -166,7 +169,6 @@ def read_curves(
     y = min(columns) if len(columns) == 1 else y
     traces = [(name, [seed.trace for seed in seeds if seed.trace]) for name, seeds in rows]
     curves = [_curve(name, found, x, band) for name, found in traces if found]
-    notes = [*sweep_notes(runs), *run_notes(runs)]
     if len({model for _, model in models}) > 1:
         notes.append(f"scores are those of {by_curves(models)}")
     if has_parts and band == "device":
@@ -187,7 +189,7 @@ def read_curves(
 
 
 def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
-    """Raise BadInput unless the setting `x` of `--x` is numeric in all runs, and is varied or affects one."""
+    """Raise BadInput unless the setting `x` of `--x` is numeric in all runs."""
     known = {key for run in runs for key in (*run.axes, *run.settings)}
     if x not in known:
         raise BadInput(f"--x {x}: {nearest(x, [*X_COLUMNS, *known])}")
@@ -198,11 +200,33 @@ def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
             raise BadInput(
                 f"--x {x}: the run {run.folder} has {found}; name a numeric setting, or leave out --x"
             )
-    # A setting without effect has its default, which must not be shown as a condition of the runs.
-    is_varied = any(x in run.axes for run in runs) or len({run.value(x) for run in runs if run.settings}) > 1
-    unused = [find_inactive({**defaults(), **run.settings}, x) for run in runs if run.settings]
-    if not is_varied and unused and unused[0] and all(unused):
-        raise BadInput(f"--x {x}: name a setting that the runs vary; {unused[0].text}")
+
+
+def _at_each_value(runs: list[StudyRun], x: str) -> tuple[list[StudyRun], list[str]]:
+    """Repeat the runs on which the setting `x` has no effect at each value that the others have.
+
+    Their own value is a default, and so no condition of theirs. Returns all runs, and notes for a caption.
+    Raises BadInput if the setting affects no run and is the same in all.
+    """
+    values = {run: run.value(x) for run in runs if run.settings}
+    unaffected = {
+        run: inactive
+        for run in values
+        if x not in run.axes and (inactive := find_inactive({**defaults(), **run.settings}, x))
+    }
+    places = dict.fromkeys(value for run, value in values.items() if run not in unaffected)
+    if not places:
+        if len(set(values.values())) == 1:
+            reason = next(iter(unaffected.values())).text
+            raise BadInput(f"--x {x}: name a setting that the runs vary; {reason}")
+        return runs, []
+    repeated = []
+    for run in runs:
+        if run in unaffected:
+            repeated += [replace(run, settings={**run.settings, x: place}) for place in places]
+        else:
+            repeated.append(run)
+    return repeated, [f"runs on which {x} has no effect are repeated at each value"] if unaffected else []
 
 
 def _stored_results(summary: Summary | None) -> dict[str, float | None]:

@@ -38,7 +38,7 @@ def fault_notes(runs: Sequence[tuple[StudyRun, Sequence[str]]]) -> list[str]:
         words = [] if has_one_source and run.point else [run.source.name]
         for fault in faults:
             titles[fault].append(f"[{' '.join([*words, describe(run.axes)]).strip()}]")
-    return [f"{fault}: {first_few(named, 10)}" for fault, named in titles.items()]
+    return [f"{fault}: {first_few(list(dict.fromkeys(named)), 10)}" for fault, named in titles.items()]
 
 
 def scored_model(run: StudyRun, column: str) -> str:

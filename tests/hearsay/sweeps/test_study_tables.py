@@ -47,7 +47,7 @@ def runs(tmp_path):
     }
     for (graph, snr_db), seeds in cells.items():
         for seed, accuracies in enumerate(seeds):
-            settings = f"seed = {seed}\ngraph.kind = '{graph}'\nradio.snr_db = {snr_db}"
+            settings = f"seed = {seed}\ngraph.kind = '{graph}'\nradio.snr = 'given'\nradio.snr_db = {snr_db}"
             write_run(tmp_path / "runs" / f"{graph}-{snr_db}-{seed}", settings, accuracies)
     return tmp_path / "runs"
 
@@ -74,6 +74,19 @@ def test_each_cell_has_its_own_seeds(runs):
     assert rows[2:4] == ["SNR (dB)", "Graph 5 10"]
     assert rows[5:7] == ["complete \N{EN DASH} 0.950 (1)", "ring 0.400 ± 0.200 (3) 0.800 ± 0.141 (2)"]
     assert rows[8].startswith("Mean and standard deviation, n = 1 to 3 seeds")
+
+
+def test_baseline_without_the_setting_holds_at_each_value(runs):
+    for seed, accuracy in enumerate((0.8, 1.0)):
+        write_run(runs / f"ideal-{seed}", f"seed = {seed}\nradio.kind = 'ideal'", [accuracy])
+    frame = hearsay.table(*runs.glob("[ri]*"), x="radio.snr_db")
+    ideal = frame[frame["curve"].str.contains("ideal")]
+    assert ideal["radio.snr_db"].tolist() == [5, 10]
+    assert ideal["num_seeds"].tolist() == [2, 2]
+    assert ideal["mean"].tolist() == pytest.approx([0.9, 0.9])
+    text = " ".join(succeed("table", runs, "--x", "radio.snr_db").split())
+    assert "runs on which radio.snr_db has no effect are repeated at each value" in text
+    assert "same seed" not in text
 
 
 def test_csv_equals_the_data_frame(runs, tmp_path):
