@@ -14,6 +14,7 @@ from coordinator.results.history.thinning import keep_last
 from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Thinned
 from coordinator.results.summary.summary import Summary
+from hearsay.sweeps.analysis.axis import place_runs
 from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve, mean_per_evaluation
 from hearsay.sweeps.analysis.frames import runs_in
 from hearsay.sweeps.analysis.grouping import colour_numbers, group_runs
@@ -29,9 +30,7 @@ from hearsay.sweeps.analysis.notes import (
 )
 from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs
 from hearsay.sweeps.points.axes import SEED
-from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput, nearest
-from protocol.experiment.files.inactive import defaults, find_inactive
 from protocol.experiment.files.variants import KEY as VARIANT
 from protocol.radio.analog_values import ERRORS
 from protocol.wire.messages.from_device import Report
@@ -116,9 +115,11 @@ def read_curves(
     runs = read_study_runs([run for folder in folders for run in runs_in(folder)], names)
     notes = [*sweep_notes(runs), *run_notes(runs)]
     if x and x not in X_COLUMNS:
-        _check_setting(runs, x)
-        runs, repeated_notes = _at_each_value(runs, x)
-        notes += repeated_notes
+        known = {key for run in runs for key in (*run.axes, *run.settings)}
+        if x not in known:
+            raise BadInput(f"--x {x}: {nearest(x, [*X_COLUMNS, *known])}")
+        runs, axis_notes = place_runs(runs, x)
+        notes += axis_notes
     groups = group_runs(runs, x)
     title, texts, unnamed = label_groups(groups, labels)
     errors = {CONSENSUS, *ERRORS}
@@ -186,47 +187,6 @@ def read_curves(
     return Curves(
         x, y, band, title, is_error, curves, notes, faults, rows, result, models, target_models, colours
     )
-
-
-def _check_setting(runs: Sequence[StudyRun], x: str) -> None:
-    """Raise BadInput unless the setting `x` of `--x` is numeric in all runs."""
-    known = {key for run in runs for key in (*run.axes, *run.settings)}
-    if x not in known:
-        raise BadInput(f"--x {x}: {nearest(x, [*X_COLUMNS, *known])}")
-    for run in runs:
-        value = run.value(x)
-        if run.settings and (not isinstance(value, int | float) or isinstance(value, bool)):
-            found = "no such setting" if value is None else f"the value {label(value)}"
-            raise BadInput(
-                f"--x {x}: the run {run.folder} has {found}; name a numeric setting, or leave out --x"
-            )
-
-
-def _at_each_value(runs: list[StudyRun], x: str) -> tuple[list[StudyRun], list[str]]:
-    """Repeat the runs on which the setting `x` has no effect at each value that the others have.
-
-    Their own value is a default, and so no condition of theirs. Returns all runs, and notes for a caption.
-    Raises BadInput if the setting affects no run and is the same in all.
-    """
-    values = {run: run.value(x) for run in runs if run.settings}
-    unaffected = {
-        run: inactive
-        for run in values
-        if x not in run.axes and (inactive := find_inactive({**defaults(), **run.settings}, x))
-    }
-    places = dict.fromkeys(value for run, value in values.items() if run not in unaffected)
-    if not places:
-        if len(set(values.values())) == 1:
-            reason = next(iter(unaffected.values())).text
-            raise BadInput(f"--x {x}: name a setting that the runs vary; {reason}")
-        return runs, []
-    repeated = []
-    for run in runs:
-        if run in unaffected:
-            repeated += [replace(run, settings={**run.settings, x: place}) for place in places]
-        else:
-            repeated.append(run)
-    return repeated, [f"runs on which {x} has no effect are repeated at each value"] if unaffected else []
 
 
 def _stored_results(summary: Summary | None) -> dict[str, float | None]:

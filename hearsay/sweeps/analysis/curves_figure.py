@@ -145,7 +145,7 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
         raise BadInput(f"--y {found.y}: every point has a run that diverged; try --x round, or another --y")
     axes.set_xlabel(_as_text(X_LABELS[found.x] if found.x in X_COLUMNS else heading(title_of(found.x))))
     axes.set_ylabel(_as_text(column_heading(found.y, is_metric=bool(found.models))))
-    if axes.get_xscale() == "linear" and all((curve.x % 1 == 0).all() for curve in found.curves):
+    if axes.get_xscale() == "linear" and all((curve.x == curve.x.round()).all() for curve in found.curves):
         axes.xaxis.set_major_locator(MaxNLocator("auto", steps=[1, 2, 5, 10], integer=True, min_n_ticks=1))
     earlier = Counter[int]()
     for place, curve in enumerate(found.curves):

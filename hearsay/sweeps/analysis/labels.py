@@ -32,6 +32,9 @@ def label_groups(groups: Sequence[Group], renames: Renames) -> tuple[str, list[s
     elif all(len(own) == 1 for own in names) and 1 < len(set().union(*names)) == len(groups):
         return "", _joined([[*own] for own in names], renames), []
     for key in (*swept, *settings):
+        for group, own in zip(groups, values, strict=True):
+            if key in group.condition and all(run.why_unused(key) for run in group.runs if run.settings):
+                own.pop(key, None)  # its default is no condition of these runs
         if _count(values, [*keys, key]) > _count(values, keys):
             keys.append(key)
     parts = [[_text(key, own.get(key)) for key in keys] for own in values]

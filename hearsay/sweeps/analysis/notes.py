@@ -34,11 +34,11 @@ def fault_notes(runs: Sequence[tuple[StudyRun, Sequence[str]]]) -> list[str]:
     """Return a note for each kind of fault, which names the runs that have it."""
     has_one_source = len({run.source for run, _ in runs}) == 1
     titles = defaultdict[str, list[str]](list)
-    for run, faults in runs:
+    for run, faults in {run.folder: (run, faults) for run, faults in runs}.values():  # baselines are repeated
         words = [] if has_one_source and run.point else [run.source.name]
         for fault in faults:
             titles[fault].append(f"[{' '.join([*words, describe(run.axes)]).strip()}]")
-    return [f"{fault}: {first_few(list(dict.fromkeys(named)), 10)}" for fault, named in titles.items()]
+    return [f"{fault}: {first_few(named, 10)}" for fault, named in titles.items()]
 
 
 def scored_model(run: StudyRun, column: str) -> str:

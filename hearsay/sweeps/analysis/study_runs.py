@@ -25,6 +25,7 @@ from hearsay.sweeps.points.inputs import INPUTS
 from hearsay.sweeps.points.record import PointRecord, SweepRecord
 from protocol.data.stored import read_data
 from protocol.errors import BadInput
+from protocol.experiment.files.inactive import defaults, find_inactive
 from protocol.experiment.files.stages import last_stage
 from protocol.experiment.files.variants import KEY as VARIANT
 from protocol.stored.reading import read_object
@@ -46,6 +47,8 @@ class StudyRun:
     files: Mapping[str, str] = field(default_factory=dict)
     """The hash of each copied file, by name, and the version of other code that decides the results."""
     summary: Summary | None = None
+    shown_at: Mapping[str, Cell] = field(default_factory=dict)
+    """Its place on the horizontal axis, if that is a setting."""
 
     @property
     def source(self) -> Path:
@@ -74,8 +77,15 @@ class StudyRun:
 
     def value(self, key: str) -> Cell:
         """Return its value of a setting; None if it has none."""
-        value = self.axes.get(key, self.settings.get(key))
+        value = self.shown_at.get(key, self.axes.get(key, self.settings.get(key)))
         return float("inf") if value == "Infinity" else value  # JSON has no infinity
+
+    def why_unused(self, key: str) -> str:
+        """Return why a setting that was not swept has no effect on this run; empty if it has one."""
+        if key in self.axes or not self.settings:
+            return ""
+        inactive = find_inactive({**defaults(), **self.settings}, key)
+        return inactive.text if inactive else ""
 
 
 def read_study_runs(folders: Sequence[Path], names: Sequence[str] = ()) -> list[StudyRun]:

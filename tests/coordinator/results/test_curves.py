@@ -138,8 +138,9 @@ def test_legend_of_many_curves(tmp_path):
 
 def test_results_over_a_setting(write):
     """Each run gives its last accuracy; the other setting that differs tells the curves apart."""
+    settings = "seed = {}\nrounds = {}\nradio.snr = 'none'\nradio.packet_loss = {}"
     folders = [
-        write(f"seed = {seed}\nrounds = {rounds}\nradio.packet_loss = {loss}", *reports(0.1, start=start))
+        write(settings.format(seed, rounds, loss), *reports(0.1, start=start))
         for rounds in (3, 4)
         for seed, loss, start in ((1, 0.5, 0.0), (2, 0.5, 0.2), (1, 0.0, 0.4), (2, 0.0, 0.4))
     ]

@@ -264,6 +264,15 @@ def test_faults_are_named(sweep, tmp_path):
     assert re.search(r"Ours 2 [\d.]+† \(1\) [\d.]+ ± [\d.]+† \(2\) Plain . .† \(0\) .† \(0\)", table)
 
 
+def test_missing_seed_is_marked_over_a_setting_that_is_not_swept(sweep):
+    [missing] = points(sweep, "Ours", 10, 1)
+    edit_record(sweep, [missing], state="waiting", numbers=None)
+    shutil.rmtree(missing)
+    with pytest.warns(UserWarning, match="^missing: "):
+        frame = hearsay.table(sweep, x="devices")
+    assert frame[frame["faults"] != ""][["variant", X, "num_seeds"]].to_numpy().tolist() == [["Ours", 10, 1]]
+
+
 @pytest.mark.parametrize(("how", "fault"), [("failed", "failed"), ("stopped", "unfinished")])
 def test_single_run_is_named_by_its_end(sweep, tmp_path, how, fault):
     run = shutil.copytree(points(sweep, "Ours", 10, 1)[0], tmp_path / "run")

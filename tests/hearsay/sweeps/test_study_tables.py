@@ -89,6 +89,21 @@ def test_baseline_without_the_setting_holds_at_each_value(runs):
     assert "same seed" not in text
 
 
+def test_labels_omit_a_default_without_effect(runs):
+    write_run(runs / "ideal", "graph.kind = 'ring'\nradio.kind = 'ideal'", [0.9])
+    labels = hearsay.table(*runs.glob("[ri]*"))["curve"]
+    assert sorted(labels) == ["digital, 10", "digital, 5", "ideal, -"]
+
+
+def test_baseline_needs_no_numeric_default(tmp_path):
+    for share in (0.2, 0.5):
+        settings = f"radio.access = 'aloha'\nradio.contention.send_probability = {share}"
+        write_run(tmp_path / f"aloha-{share}", settings, [share])
+    write_run(tmp_path / "tdma", "radio.access = 'tdma'", [0.9])
+    frame = hearsay.table(tmp_path, x="radio.contention.send_probability")
+    assert frame[frame["curve"] == "tdma"]["radio.contention.send_probability"].tolist() == [0.2, 0.5]
+
+
 def test_csv_equals_the_data_frame(runs, tmp_path):
     succeed("table", runs, "--x", "radio.snr_db", "--label", "ring=Ring", "--out", tmp_path / "t.csv")
     frame = hearsay.table(runs, x="radio.snr_db", labels={"ring": "Ring"})
