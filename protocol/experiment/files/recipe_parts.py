@@ -79,6 +79,14 @@ def _unclipped(settings: Settings) -> Table:
     return {"training.learning_rate": 0.003 if _has_unscaled_labels(settings) else 0.03}
 
 
+def _simulated_time(settings: Settings) -> Table:
+    """Return settings for a run that no longer takes the wall clock of its recipe."""
+    substitutes: Table = {"device.cycles_per_sample": "auto"}
+    if settings["device.compute"] == "wall":
+        substitutes["runtime.clock"] = "paced"
+    return substitutes
+
+
 PARTS: Mapping[str, RecipePart] = {
     "model.kind": RecipePart(("model.channels", "model.damp_gradients"), _perceptron),
     # AdamW's decoupled weight decay would be a huge L2 penalty for SGD.
@@ -89,8 +97,8 @@ PARTS: Mapping[str, RecipePart] = {
     "validation.fraction": RecipePart(
         ("validation.patience_rounds", "validation.cap_loss", "validation.verdict", "validation.final_rounds")
     ),
-    "radio.kind": RecipePart(("runtime.clock",), lambda _: {"device.cycles_per_sample": "auto"}),
-    "runtime.clock": RecipePart((), lambda _: {"device.cycles_per_sample": "auto"}),
+    "radio.kind": RecipePart(("runtime.clock",), _simulated_time),
+    "runtime.clock": RecipePart((), _simulated_time),
 }
 """The parts by their leading settings, in the order in which they are replaced. Any other setting of a recipe
 gives way alone, to its default."""

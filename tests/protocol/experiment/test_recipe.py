@@ -128,6 +128,11 @@ def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_fil
             {"radio.kind": "digital"},
             {"runtime.clock": "virtual", "device.cycles_per_sample": "auto"},
         ),
+        (
+            "sites",
+            {"radio.kind": "digital", "device.compute": "wall"},
+            {"runtime.clock": "paced", "device.cycles_per_sample": "auto"},
+        ),
         ("classes", {"graph.sleep_share": 0.2}, NO_VALIDATION),
         ("classes", {"budget.joules": 5}, NO_VALIDATION | {"aggregation.final_average": False}),
         (
