@@ -12,7 +12,7 @@ NUM_STANDARD_ERRORS = 4
 MAX_NMSE = 1.0
 """Above this aggregation error, a received sum is worse than a sum of zeros."""
 NOISY = "the aggregation error of the analog radio"
-LESS_NOISE = "raise the SNR, for example with radio.tx_power_dbm"
+LESS_NOISE = "raise the SNR, with radio.snr_db if it is given, or else with radio.tx_power_dbm"
 
 
 def noise_nmse(run: History) -> float:
