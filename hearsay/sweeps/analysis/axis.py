@@ -1,4 +1,4 @@
-"""Places runs on a horizontal axis that shows a numeric setting."""
+"""Places the runs of a figure or a table along `--x`, if that names a numeric setting."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -27,7 +27,7 @@ def place_runs(runs: Sequence[StudyRun], x: str) -> tuple[list[StudyRun], list[s
     values = list(dict.fromkeys(run.value(x) for run in places))
     places |= dict.fromkeys(unaffected, values)
 
-    # A point without a run has no settings, so it marks the values of the other seeds.
+    # A missing point has no settings, so it is shown where the other seeds of its condition are.
     of_conditions = {_condition(run): own for run, own in places.items()}
     placed = [
         replace(run, shown_at={x: value})
@@ -45,5 +45,5 @@ def _check_number(run: StudyRun, x: str) -> None:
 
 
 def _condition(run: StudyRun) -> tuple[object, ...]:
-    """Return what the seeds of one condition of a sweep have in common."""
+    """Return a key that is equal for the points of a sweep that differ only in their seed."""
     return run.source, *(item for item in run.axes.items() if item[0] != SEED)

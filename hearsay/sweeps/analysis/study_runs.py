@@ -48,7 +48,7 @@ class StudyRun:
     """The hash of each copied file, by name, and the version of other code that decides the results."""
     summary: Summary | None = None
     shown_at: Mapping[str, Cell] = field(default_factory=dict)
-    """Its place on the horizontal axis, if that is a setting."""
+    """The setting of `--x`, with the value at which a figure or a table shows this run."""
 
     @property
     def source(self) -> Path:
@@ -81,7 +81,7 @@ class StudyRun:
         return float("inf") if value == "Infinity" else value  # JSON has no infinity
 
     def why_unused(self, key: str) -> str:
-        """Return why a setting that was not swept has no effect on this run; empty if it has one."""
+        """Return a message on why a setting has no effect on this run; empty if it has one, or was swept."""
         if key in self.axes or not self.settings:
             return ""
         inactive = find_inactive({**defaults(), **self.settings}, key)

@@ -80,7 +80,7 @@ def _unclipped(settings: Settings) -> Table:
 
 
 def _simulated_time(settings: Settings) -> Table:
-    """Return settings for a run that no longer takes the wall clock of its recipe."""
+    """Return the settings for simulated time that replace a recipe's `runtime.clock = "wall"`."""
     substitutes: Table = {"device.cycles_per_sample": "auto"}
     if settings["device.compute"] == "wall":
         substitutes["runtime.clock"] = "paced"

@@ -95,6 +95,12 @@ def test_labels_omit_a_default_without_effect(runs):
     assert sorted(labels) == ["digital, 10", "digital, 5", "ideal, -"]
 
 
+def test_faults_name_each_run_once(runs, tmp_path):
+    twins = [write_run(tmp_path / parent / "twin", "radio.kind = 'ideal'", [0.9]) for parent in "ab"]
+    found = read_curves([runs, *twins], x="radio.snr_db", y="", band="seed")
+    assert found.faults == ["same seed as another run: [twin], [twin]"]
+
+
 def test_baseline_needs_no_numeric_default(tmp_path):
     for share in (0.2, 0.5):
         settings = f"radio.access = 'aloha'\nradio.contention.send_probability = {share}"
