@@ -132,7 +132,7 @@ def find_inactive(settings: Settings, key: str) -> Inactive | None:
         for cause, wanted in causes.items()
         if not isinstance(wanted, Not) and not _causes({**settings, cause: wanted[0]}, key)
     ]
-    remedy = f"; it needs {' or '.join(remedies)}" if remedies else ""
+    remedy = f"; it needs {' or '.join(remedies)}" if remedies else "; change that, or leave it out"
     why = ", which radio.packet_loss and radio.ber imply" if so == "radio.snr = none" else ""
     if (key, so) in WHY_NOT:
         reason, cause = WHY_NOT[key, so]

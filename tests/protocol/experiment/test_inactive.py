@@ -576,7 +576,7 @@ GEOMETRIC = "[graph]\nkind = 'geometric'\nradius_m = 70"
         (
             "[radio]\nburst_share = 0.2",
             (),
-            "radio.burst_share has no effect with radio.burst_packets = 0.0",
+            "radio.burst_share has no effect with radio.burst_packets = 0.0; change that, or leave it out",
         ),
         (
             GEOMETRIC,
