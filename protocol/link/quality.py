@@ -72,6 +72,17 @@ def worst_case_warning(radio: Radio, cause: str) -> str:
     )
 
 
+def remedy_for_noise(radio: Radio) -> str:
+    """Return how to make links stronger, which depends on the source of their SNR."""
+    return {
+        "geometry": "raise radio.tx_power_dbm",
+        "given": "raise radio.snr_db",
+        "matrix": "raise the SNR in radio.snr_file",
+        "trace": "raise their SNR",
+        "none": "lower radio.packet_loss or radio.ber",
+    }[radio.snr]
+
+
 def remedy_for_interference(radio: Radio) -> str:
     """Return how to keep devices that disturb each other out of one slot."""
     if radio.interference == "add":

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 
 from coordinator.results.history.history import History
+from protocol.experiment.experiment import Experiment
+from protocol.link.quality import remedy_for_noise
 from protocol.radio.analog_values import ACTIVE_NMSE, NMSE, POWER_SHARE
 
 MAX_POWER_SHARE = 1.01
@@ -12,7 +14,6 @@ NUM_STANDARD_ERRORS = 4
 MAX_NMSE = 1.0
 """Above this aggregation error, a received sum is worse than a sum of zeros."""
 NOISY = "the aggregation error of the analog radio"
-LESS_NOISE = "raise the SNR, with radio.snr_db if it is given, or else with radio.tx_power_dbm"
 
 
 def noise_nmse(run: History) -> float:
@@ -21,10 +22,10 @@ def noise_nmse(run: History) -> float:
     return min((error for error in errors if error is not None), default=0.0)
 
 
-def noise_warnings(run: History) -> Iterator[str]:
+def noise_warnings(run: History, experiment: Experiment) -> Iterator[str]:
     """Warn if the errors of the received sums exceed the sums."""
     if (nmse := noise_nmse(run)) > MAX_NMSE:
-        yield f"{NOISY} exceeds the signal (NMSE {nmse:.3g}); {LESS_NOISE}"
+        yield f"{NOISY} exceeds the signal (NMSE {nmse:.3g}); {remedy_for_noise(experiment.radio)}"
 
 
 def power_warnings(run: History) -> Iterator[str]:

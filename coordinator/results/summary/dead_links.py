@@ -6,17 +6,10 @@ from coordinator.results.history.history import History
 from protocol.components.loader import short
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
-from protocol.link.quality import remedy_for_interference
+from protocol.link.quality import remedy_for_interference, remedy_for_noise
 
 MIN_RISE_DB = 0.1
 """Interference that lowers the SINR by less is not mentioned."""
-_STRONGER_LINKS = {
-    "geometry": "raise radio.tx_power_dbm",
-    "given": "raise radio.snr_db",
-    "matrix": "raise the SNR in radio.snr_file",
-    "trace": "raise their SNR",
-    "none": "lower radio.packet_loss or radio.ber",
-}
 
 
 def explain_losses(run: History, experiment: Experiment, links: Collection[tuple[int, int]]) -> str:
@@ -28,7 +21,7 @@ def explain_losses(run: History, experiment: Experiment, links: Collection[tuple
         return f"check why radio.transceiver = {short(radio.transceiver)} keeps their senders silent"
     if radio.kind == "analog" and radio.fading != "none":  # otherwise only a sender without a path is silent
         return "their senders were silent in fades, so lower radio.analog.gain_threshold"
-    remedies = [f"against noise, {_STRONGER_LINKS[radio.snr]}"]
+    remedies = [f"against noise, {remedy_for_noise(radio)}"]
     if radio.has_snr and is_custom(experiment.policy.kind):
         remedies[0] += ", or any lower power that the policy chooses"
     rises_db = (

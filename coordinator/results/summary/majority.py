@@ -4,10 +4,11 @@ from collections.abc import Iterator
 
 from coordinator.results.history.history import History
 from coordinator.results.history.means import mean_over_devices, pooled_counts, with_pooled
-from coordinator.results.summary.analog_costs import LESS_NOISE, NOISY, noise_nmse
+from coordinator.results.summary.analog_costs import NOISY, noise_nmse
 from coordinator.results.summary.fields import SummaryFields
 from coordinator.results.summary.reach import reach_warnings
 from protocol.experiment.experiment import Experiment
+from protocol.link.quality import remedy_for_noise
 from protocol.wire.class_counts import (
     BALANCED_ACCURACY,
     USEFUL_BALANCED_ACCURACY,
@@ -83,7 +84,7 @@ def _remedy(baseline: float, run: History, experiment: Experiment) -> str:
     if baseline == 1:
         return "the test set has only this class, so add samples of the others"
     if (nmse := noise_nmse(run)) >= HARMFUL_NMSE:
-        return f"{NOISY} (NMSE {nmse:.3g}) may be the cause; {LESS_NOISE}"
+        return f"{NOISY} (NMSE {nmse:.3g}) may be the cause; {remedy_for_noise(experiment.radio)}"
     if reach_warnings(run, experiment):
         return "the devices did not learn together, so follow the warning about that first"
     if experiment.task.class_weights != "none":

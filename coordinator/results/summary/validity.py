@@ -69,7 +69,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_spent_server(run, experiment),
         *_reserved_lowest_rate(run, experiment),
         *unspent_budgets_of_run(run, experiment),
-        *(noise_warnings(run) if of_scores else ()),
+        *(noise_warnings(run, experiment) if of_scores else ()),
         *power_warnings(run),
         *frame_size_warnings(run, experiment),
         *loop_warnings(run, experiment),

@@ -99,6 +99,14 @@ def test_aggregation_error_is_named_instead_of_the_learning_rate(nmse, active, n
     assert any("learning rate" in line for line in warnings) == (num_of_noise == 0)
 
 
+@pytest.mark.parametrize(("snr", "key"), [("geometry", "radio.tx_power_dbm"), ("given", "radio.snr_db")])
+def test_remedy_for_aggregation_error_follows_the_source_of_the_snr(snr, key):
+    events = [STARTED, *rounds_of([0], analog_values={NMSE: 3.4}, **GUESSING)]
+    experiment = Experiment(devices=3, radio={"kind": "analog", "snr": snr})
+    warnings = summarise(history(events), experiment, [], "here").warnings
+    assert [line.rpartition("; ")[2] for line in warnings if "NMSE" in line] == [f"raise {key}"] * 2
+
+
 @pytest.mark.parametrize(
     ("failure", "reason"),
     [("KeyError; see logs", "KeyError; see logs"), ("", "device 1: killed; see the logs of the devices")],
