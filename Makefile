@@ -29,7 +29,7 @@ ENVS ?= $(VENV)
 SINCE ?= HEAD
 FILES ?=
 # The commit of the last release, with which make bench compares.
-RELEASE ?= ca02aba0
+RELEASE ?= 64e9d38b
 PROGRAMS ?=
 # Parts of test-release; see tests/tools/release.sh.
 PARTS ?=
