@@ -17,7 +17,6 @@ from typing import Any
 import tomli_w
 
 from benchmarks.studies import (
-    LAST_RELEASE,
     SUPPORT,
     Measurement,
     compile_sources,
@@ -59,6 +58,8 @@ LOOPS: Mapping[str, Mapping[str, Any]] = {
     },
 }
 """The experiments that the plain script runs, too."""
+REFERENCE = "0.10"
+"""The release to which the goals of the other cases are relative."""
 MAX_RATIOS = {"default": 0.25, "cnn": 1.0, "fedavg_cnn": 1.05, "vit": 1.0, "demo": 0.75, "table": 0.5}
 BY_WALL_CLOCK = ("demo", "table")
 
@@ -72,7 +73,7 @@ def main() -> None:
         "--longer", type=int, default=5, help="factor of the rounds beside the script (default: %(default)s)"
     )
     parser.add_argument(
-        "--release", type=parse_checkout, metavar="DIR", help="the last release's sources (default: git)"
+        "--release", type=parse_checkout, metavar="DIR", help=f"the sources of {REFERENCE} (default: git)"
     )
     parser.add_argument("--at-once", action="store_true", help="run both programs of a case at the same time")
     args = parser.parse_args()
@@ -80,11 +81,11 @@ def main() -> None:
     print(environment())
     goals = []
     with measuring() as (folder, interrupt), chdir(folder):
-        checkouts = [THIS_CHECKOUT, args.release or extract_release(LAST_RELEASE, interrupt)]
+        checkouts = [THIS_CHECKOUT, args.release or extract_release(REFERENCE, interrupt)]
         compile_sources(checkouts, interrupt)
         copy(SUPPORT / f"{MODELS}.py", ".")
         for case in args.cases:
-            other = "the plain script" if case in LOOPS else f"release {LAST_RELEASE}"
+            other = "the plain script" if case in LOOPS else f"release {REFERENCE}"
             titles = (f"{case}, this checkout", f"{case}, {other}")
             programs = programs_of(case, checkouts, args.longer, interrupt)
             goals.append(compare(case, other, *repeat(dict(zip(titles, programs, strict=True)), args)))

@@ -30,7 +30,7 @@ from coordinator.control.interrupt import Interrupt
 from hearsay.bench.program import output_of
 from node.workloads.images.files import data_folder
 
-RELEASES = {"0.7": "aaff08b5", "0.8": "2145e48e", "0.9": "8551c0d2", "0.10": "ca02aba0"}
+RELEASES = {"0.7": "aaff08b5", "0.8": "2145e48e", "0.9": "8551c0d2", "0.10": "ca02aba0", "0.11": "64e9d38b"}
 """The goals are relative to these commits, so they stay when the Makefile's `RELEASE` moves on."""
 LAST_RELEASE = list(RELEASES)[-1]
 SUPPORT = Path(__file__).resolve().parent / "support"
@@ -81,7 +81,7 @@ STUDIES = {
         axes="radio.packet_loss=0:0.8:0.2 seed=1:3",
         jobs=2,
         script_options="",
-        max_cpu_ratios={"0.7": 0.45, "0.8": 1.03, "0.9": 1.03, "0.10": 1.03},
+        max_cpu_ratios={"0.7": 0.45, "0.8": 1.03, "0.9": 1.03, "0.10": 1.03, "0.11": 1.03},
         max_wall_ratio=1.0,
     ),
     "perceptron": Study(
@@ -89,7 +89,7 @@ STUDIES = {
         jobs=2,
         settings="model.kind=mlp devices=20 rounds=20 radio.kind=digital",
         script_options="--model=mlp --devices=20 --rounds=20",
-        max_cpu_ratios={"0.7": 0.42, "0.8": 1.03, "0.9": 1.03, "0.10": 1.03},
+        max_cpu_ratios={"0.7": 0.42, "0.8": 1.03, "0.9": 1.03, "0.10": 1.03, "0.11": 1.03},
         max_wall_ratio=1.0,
     ),
     "cnn": Study(
@@ -97,7 +97,7 @@ STUDIES = {
         jobs=2,
         settings="model.kind=cnn devices=20 rounds=3 radio.kind=digital data.max_test_samples=1000",
         script_options="--model=cnn --devices=20 --rounds=3 --test-samples=1000",
-        max_cpu_ratios={"0.7": 0.55, "0.8": 1.03, "0.9": 1.03, "0.10": 1.03},
+        max_cpu_ratios={"0.7": 0.55, "0.8": 1.03, "0.9": 1.03, "0.10": 1.03, "0.11": 1.03},
         max_wall_ratio=1.0,
     ),
     "clients": Study(
@@ -105,7 +105,7 @@ STUDIES = {
         jobs=2,
         settings="model.kind=mlp devices=101 rounds=10 method=fedavg aggregation.server_trains=false",
         script_options="--model=mlp --devices=100 --rounds=10 --server",
-        max_cpu_ratios={"0.7": 0.38, "0.8": 1.03, "0.9": 1.03, "0.10": 1.03},
+        max_cpu_ratios={"0.7": 0.38, "0.8": 1.03, "0.9": 1.03, "0.10": 1.03, "0.11": 1.03},
         max_wall_ratio=1.2,
         measures_memory=True,
         max_job_gb=1.5,
@@ -113,23 +113,23 @@ STUDIES = {
     "ring-100": Study(
         settings=f"{LARGE} {ONE_WORKER} devices=100 rounds=30",
         script_options=f"{LARGE_SCRIPT} --devices=100 --rounds=30",
-        max_cpu_ratios={"0.8": 1.0, "0.9": 1.03, "0.10": 1.03},
+        max_cpu_ratios={"0.8": 1.0, "0.9": 1.03, "0.10": 1.03, "0.11": 1.03},
     ),
     "10-of-100": Study(
         settings=f"{SAMPLED} devices=101 rounds=150",
         script_options=f"{SAMPLED_SCRIPT} --devices=100 --rounds=150",
-        max_cpu_ratios={"0.8": 0.6, "0.9": 1.03, "0.10": 1.03},
+        max_cpu_ratios={"0.8": 0.6, "0.9": 1.03, "0.10": 1.03, "0.11": 1.03},
     ),
     "100-of-1000": Study(
         settings=f"{SAMPLED} devices=1001 rounds=30",
         script_options=f"{SAMPLED_SCRIPT} --devices=1000 --rounds=30",
-        max_cpu_ratios={"0.8": 0.5, "0.9": 1.03, "0.10": 1.03},
+        max_cpu_ratios={"0.8": 0.5, "0.9": 1.03, "0.10": 1.03, "0.11": 1.03},
         measures_memory=True,
     ),
     "dataset": Study(
         file="items.toml",
         settings=f"{LARGE} devices=20 rounds=30",
-        max_cpu_ratios={"0.8": 0.7, "0.9": 1.03, "0.10": 1.03},
+        max_cpu_ratios={"0.8": 0.7, "0.9": 1.03, "0.10": 1.03, "0.11": 1.03},
     ),
 }
 

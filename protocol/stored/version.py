@@ -10,7 +10,7 @@ from pathlib import Path
 from protocol.errors import BadInput
 from protocol.host.storage.files import atomic_file, read_stored
 
-FORMAT = 11
+FORMAT = 12
 FORMAT_FILE = "format.json"
 
 

@@ -21,7 +21,7 @@ class Release(NamedTuple):
         return f"{self.major}.{self.minor}"
 
 
-RELEASE = Release(0, 11)
+RELEASE = Release(0, 12)
 STAMP = f"hearsay {RELEASE}"
 """The first comment of stored settings. Run folders add the whole version and the commit."""
 FIRST_RELEASE = Release(0, 1)
