@@ -1,7 +1,8 @@
 """Lists the documented surface: the Python API, commands, settings and result columns.
 
 Each fact begins with a name in backticks. To change or remove the fact, the changelog must mention that name.
-To record a release, store its folders first, point `STORED` at them, and run:
+To record a release, store its folders first, add those with new columns to `STORED`, and run
+with the sources of that release:
 
     python -m tests.releases.surface > tests/releases/surface-VERSION.json
 """
@@ -21,8 +22,11 @@ from node.__main__ import create_parser
 from protocol.experiment.files.toml_file import schema
 from protocol.host.bundled import DOCS
 
-STORED = Path(__file__).with_name("stored") / "format10"
-"""The columns are those of the tables that these folders give."""
+STORED = (
+    ("format10/clients/run", "format10/sweep/interrupted"),  # sampled clients, and tuning
+    ("format11/sites/run", "format11/sweep/interrupted"),  # scores of clients, and variants
+)
+"""Pairs of a run and a sweep. The columns are those of the tables that these folders give."""
 
 
 def surface():
@@ -118,20 +122,24 @@ def choices(setting):
 
 def columns():
     """Yield the fields of summaries and the columns of tables, including the undocumented ones."""
-    run = hearsay.load(STORED / "clients/run")
-    sweep = hearsay.load_sweep(STORED / "sweep/interrupted")
+    for folders in STORED:
+        for table, names in tables_of(*(Path(__file__).with_name("stored") / one for one in folders)).items():
+            yield from ((f"`{name}` of {table}", True) for name in names)
+
+
+def tables_of(run_folder, sweep_folder):
+    run, sweep = hearsay.load(run_folder), hearsay.load_sweep(sweep_folder)
     with warnings.catch_warnings(action="ignore", category=UserWarning):  # of the unfinished points
         means = hearsay.table(sweep.folder, target=0.8)
-    tables = {
+    return {
         "summary.json": run.summary.model_dump(),
         "Run.rounds": run.rounds,
         "Run.devices": run.devices,
         "Run.links": run.links,
+        "Run.clients": run.clients,
         "Sweep.table": sweep.table,
         "hearsay.table": means,
     }
-    for table, names in tables.items():
-        yield from ((f"`{name}` of {table}", True) for name in names)
 
 
 def print_record():

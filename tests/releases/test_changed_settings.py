@@ -36,7 +36,9 @@ from tests.support.runs import contents, events
 from tests.support.stored_study import copy_study
 
 STORED = Path(__file__).with_name("stored")
-LAST = Release(0, 10)
+LAST = Release(0, RELEASE.minor - 1)
+BEGUN = Release(0, 10)
+"""The release that wrote the folders of `study`."""
 KEEPS = "keeps the defaults of Hearsay 0.10, which began it; a new folder gets today's"
 
 
@@ -47,9 +49,9 @@ def study(tmp_path):
 
 @pytest.fixture
 def changed(monkeypatch):
-    """Pretend that the last release had 2 devices and 4 rounds by default, as the stored sweep has."""
+    """Pretend that release 0.10 had 2 devices and 4 rounds by default, as the stored sweep has."""
     pretended = {"devices": 2, "rounds": 4, "graph.radius_m": 7.0}
-    monkeypatch.setitem(FORMER_DEFAULTS, LAST, {**FORMER_DEFAULTS[LAST], **pretended})
+    monkeypatch.setitem(FORMER_DEFAULTS, BEGUN, {**FORMER_DEFAULTS[BEGUN], **pretended})
     defaults.cache_clear()
     yield
     defaults.cache_clear()
@@ -154,7 +156,7 @@ def test_folder_remembers_its_release_when_all_its_runs_are_replaced(study, chan
     (study / "clients/run").rename(out / "one")
     before = contents(out / "one")
     runs = hearsay.run_all({"one": file}, out=out, progress=False)
-    assert (runs["one"].experiment.devices, begun_by(out / "one"), begun_by(out)) == (2, RELEASE, LAST)
+    assert (runs["one"].experiment.devices, begun_by(out / "one"), begun_by(out)) == (2, RELEASE, BEGUN)
     assert list(contents(out / ".replaced/1/one").values()) == list(before.values())
     assert [line for line in notes() if "replaced runs are kept in" in line]
     assert begun_by(study / "new") == RELEASE
@@ -179,7 +181,7 @@ def test_experiment_object_keeps_its_values_in_an_older_folder(study, changed):
 
 def test_key_that_is_renamed_later_is_converted(study, monkeypatch):
     before = stored_experiment(study / "table/run")
-    monkeypatch.setitem(RENAMED_KEYS, LAST, {"rounds_": "rounds", "radio.phy.kind_": "radio.phy.kind"})
+    monkeypatch.setitem(RENAMED_KEYS, BEGUN, {"rounds_": "rounds", "radio.phy.kind_": "radio.phy.kind"})
     edit(study / "table/run/experiment.toml", "\nrounds = ", "\nrounds_ = ")
     edit(study / "table/run/experiment.toml", "[radio.phy]\nkind = ", "[radio.phy]\nkind_ = ")
     assert stored_experiment(study / "table/run") == before

@@ -9,7 +9,7 @@ import pytest
 from tests.releases.surface import broken, mentions, name_of, signature, surface
 from tests.support import ROOT
 
-RELEASE = "0.10"
+RELEASE = "0.11"
 
 
 def unannounced(recorded, today, changelog):
