@@ -77,7 +77,7 @@ def _statistics(preview: Preview) -> Iterator[str]:
             yield f"classes of the training rows: {_counted(summary.train_classes, about)}"
         if summary.labels.offsets:
             yield f"approximate mean of the labels: {listed(map(str, summary.labels.offsets))}"
-        for moments in summary.label_moments:
+        for moments in (one for one in summary.label_moments if not one.is_withheld):
             deviation = sqrt(moments.squares / summary.num_train)
             yield f"label: mean {moments.mean:.6g}, standard deviation {deviation:.6g}"
         if names := summary.input_names + summary.output_names:

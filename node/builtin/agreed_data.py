@@ -8,6 +8,7 @@ from node.learning.global_state.device_globals import separate_variables
 from node.learning.source import Share
 from node.learning.task import Task, overrides
 from node.lifecycle.connecting import Session
+from node.site.error_texts import without_text
 from node.site.few_rows import require_enough_rows, require_known_classes
 from node.site.privacy_limits import check_epsilon
 from node.site.statistics import (
@@ -27,7 +28,7 @@ from protocol.components.loader import short
 from protocol.data.private import agreed_schema
 from protocol.data.schema import DataSummary, Schema
 from protocol.data.stored import as_decoded, with_dictionary
-from protocol.errors import BadInput
+from protocol.errors import BadInput, PrivateInput
 from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import say, warn
@@ -53,7 +54,14 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     before = welcome.data_before
     encodes_pixels = before is None or before.encoding.pixels is not None
     decoded = with_dictionary(as_decoded(experiment, before), welcome.start_schema)
-    data = open_data(decoded, task.label_kind, device, encodes_pixels=encodes_pixels)
+    try:
+        data = open_data(decoded, task.label_kind, device, encodes_pixels=encodes_pixels)
+    except BadInput as error:
+        # Only the readers of tables and image folders have a second text without the data.
+        is_quoted = experiment.data.is_users and experiment.data.kind not in ("table", "image_folder")
+        if is_quoted and session.place.is_site and session.coordinator:
+            raise PrivateInput(str(error), f"data.kind: {without_text(error)}") from error
+        raise
     site_folder = session.place.folder if session.place.is_site else None
     if site_folder and experiment.hides_statistics and data.summary.is_local:
         keyed = keyed_fingerprint(data.summary.fingerprint, site_folder)

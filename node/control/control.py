@@ -40,7 +40,6 @@ from protocol.errors import (
     FrameError,
     HearsayError,
     PolicyRefusal,
-    PrivateInput,
     RunError,
     SiteUnusable,
 )
@@ -797,10 +796,10 @@ def _connect(dealer: Socket, url: str) -> None:
         ) from error
 
 
-def as_failed(error: HearsayError) -> Failed:
+def as_failed(error: HearsayError, gate: Gate) -> Failed:
     """Return the last message of a device that ends with an error."""
     return Failed(
-        reason=error.shared if isinstance(error, PrivateInput) else str(error),
+        reason=gate.release_reason(error, str(error)),
         bad_input=isinstance(error, BadInput),
         missed=error.missed if isinstance(error, PeerLost) else (),
         was_stopped=isinstance(error, RunAborted),

@@ -172,6 +172,8 @@ class Share:
     """What is added to the logit of each class before one is predicted; empty for nothing."""
     label_deviations: tuple[float, ...] = ()
     """The unit of each output's error in the loss of a regression; empty if labels are not scaled."""
+    max_deviations: float = 0
+    """If positive, the error in that unit beyond which the loss grows only linearly."""
     validation: SampleSource | None = None
     """None if the device holds out no validation samples."""
     validation_groups: Indices | None = None

@@ -12,10 +12,10 @@ from node.control.supervisor import NewsFeed
 from node.host.checkpoint import DamagedCheckpoint, State, Stateful, read_checkpoint, write_checkpoint
 from node.host.stopwatch import Stopwatch
 from node.peers.outage import Outage
-from protocol.components.loader import locate_error
+from protocol.components.loader import locate_error, origin_of
 from protocol.errors import BadInput
 from protocol.experiment.horizon import keeps_last_checkpoint, last_checkpoint_round
-from protocol.host.notes import warn
+from protocol.host.notes import say, warn
 from protocol.host.storage.run_files import checkpoint_file
 from protocol.wire.messages.from_coordinator import Resume, Welcome
 
@@ -79,7 +79,8 @@ class Checkpoints:
             try:
                 self._write(rounds_done, spare=experiment.devices)
             except Exception as error:  # noqa: BLE001  # the state of a component must not cost the results
-                warn(f"no checkpoint of the last round: {locate_error(error)}")
+                say(locate_error(error))  # a warning leaves a site, and this text may quote its data
+                warn(f"no checkpoint of the last round: {origin_of(error)}; see the device's output")
             self.watch.skip()
 
     def _write(self, rounds_done: int, *, spare: int = 0) -> bool:

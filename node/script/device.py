@@ -70,13 +70,14 @@ def run_script(
     except Leave, EndedAlone:
         raise
     except HearsayError as error:
-        control.send_last(as_failed(error))
+        control.send_last(as_failed(error, session.gate))
         if isinstance(error, PolicyRefusal) and session.coordinator:
             error.exit_code = EXIT_CANNOT_JOIN
         raise
     except (Exception, SystemExit) as error:
         if not is_deliberate(error):
-            control.send_last(Failed(reason=f"{type(error).__name__}: {error}"[:1000], is_exception=True))
+            reason = session.gate.release_reason(error, f"{type(error).__name__}: {error}"[:1000])
+            control.send_last(Failed(reason=reason, is_exception=True))
         raise
 
 

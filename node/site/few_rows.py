@@ -1,5 +1,7 @@
 """Keeps the categories, classes and means of few rows at a site."""
 
+from node.site.coarse_statistics import with_coarse_statistics
+from node.workloads.data.datasets import DeviceData
 from protocol.data.columns import ColumnCounts
 from protocol.data.labels import IGNORED, ClassSizes, LabelCounts
 from protocol.data.schema import DataSummary, Schema
@@ -10,18 +12,25 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.site_policy.policy import refusal
 
 
-def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int) -> DataSummary:
-    """Return the statistics without any category, class or mean of fewer than `min_count` rows.
+def with_min_count(summary: DataSummary, data: DeviceData, min_count: int) -> DataSummary:
+    """Return the statistics without any category, class, mean or range of fewer than `min_count` rows.
 
     Raises PolicyRefusal if the run cannot do without them.
     """
     if min_count == 1 or not summary.is_local:
         return summary
+    experiment = data.experiment
     require_enough_rows(summary, min_count)
     if evaluates_mean(experiment) and summary.num_test < min_count:
         raise refusal("min_count", f'training.evaluate = "mean" would score fewer than {min_count} rows')
+    exact = summary.columns
+    summary = with_coarse_statistics(summary, data, min_count)
     columns = tuple(_without_rare_values(column, min_count) for column in summary.columns)
-    withheld = [new.name for old, new in zip(summary.columns, columns, strict=True) if new is not old]
+    withheld = [
+        new.name
+        for old, new in zip(exact, columns, strict=True)
+        if (new.categories, new.is_withheld) != (old.categories, old.is_withheld)
+    ]
     labels = summary.labels
     train_classes = _rounded(summary.train_classes, min_count)
     if any(size < min_count for _, size in (*labels.values, *summary.train_classes)):
@@ -30,9 +39,9 @@ def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int)
     notes = summary.notes
     if withheld:
         notes += (f"values of fewer than {min_count} rows stay at their site: {listed(withheld)}",)
-    if experiment.data.kind == "image_folder" and summary.warnings:  # they name files, and so their classes
+    if experiment.data.kind != "table" and summary.warnings:  # only those of tables never quote a row
         summary = summary.model_copy(update={"warnings": ()})
-        notes += ("a site has warnings about its images, which only its own output shows",)
+        notes += ("a site has warnings about its data, which only its own output shows",)
     changes = {"columns": columns, "labels": labels, "train_classes": train_classes, "notes": notes}
     return summary.model_copy(update=changes)
 

@@ -67,7 +67,7 @@ def released_summary(data: DeviceData, fixed: Schema | None, min_count: int) -> 
         summary = without_statistics(summary, settings).model_copy(update={"labels": labels, "columns": ()})
     elif has_own_table(data):
         summary = _of_own_table(data, fixed)
-    summary = with_min_count(summary, data.experiment, min_count)
+    summary = with_min_count(summary, data, min_count)
     return without_statistics(summary, settings) if data.experiment.hides_statistics else summary
 
 
@@ -135,7 +135,7 @@ def describe_statistics(summary: DataSummary, data: DeviceData) -> str:
     if summary.labels.values:
         labels = listed(label_columns) or "the labels"
         parts.append(f"classes with counts of {labels} ({len(summary.labels.values):,})")
-    if summary.label_moments:
+    if not all(one.is_withheld for one in summary.label_moments):
         kinds["mean and variance"] += label_columns or ["the labels"]
     parts += [f"{kind} of {listed(names, MAX_NAMED_COLUMNS)}" for kind, names in kinds.items() if names]
     return "; ".join(parts)

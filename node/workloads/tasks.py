@@ -83,6 +83,7 @@ def introduce(task: Task, model: nn.Module, share: Share) -> None:
         task.reports_r2 = share.validation is not None or bool(share.label_deviations)
         if share.label_deviations:
             task.deviations = torch.tensor(share.label_deviations).to(next(model.parameters()).device)
+            task.max_deviations = share.max_deviations
 
 
 def score_of(task: Task) -> Score:

@@ -385,6 +385,15 @@ def locate_error(error: BaseException) -> str:
     return f"{where}{type(error).__name__}: {error}".partition("\n")[0] + hint
 
 
+def origin_of(error: BaseException) -> str:
+    """Return the type of an error and its last line in a user's code or script, without its message."""
+    frames = traceback.extract_tb(error.__traceback__)
+    script = getattr(sys.modules["__main__"], "__file__", None)
+    frames = [one for one in frames if one.filename in (*custom_files, script)] or frames
+    where = f" in {Path(frames[-1].filename).name}, line {frames[-1].lineno}" if frames else ""
+    return type(error).__name__ + where
+
+
 @contextmanager
 def called_by_coordinator(folder: str) -> Iterator[None]:
     """Let the coordinator call custom components in a folder, without torch; errors in them become BadInput.

@@ -4,7 +4,7 @@
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from math import hypot, isclose, sqrt
+from math import hypot, sqrt
 from typing import Annotated, Literal, TypeAlias
 
 from pydantic import FailFast, Field, FiniteFloat, NonNegativeInt, PositiveInt
@@ -45,8 +45,8 @@ class ColumnCounts(Record):
     kind: ColumnKind
     num_filled: NonNegativeInt = 0
     num_missing: NonNegativeInt = 0
-    num_unusual: NonNegativeInt = 0
-    """Filled cells that differ from the median. If they are few, the sums reveal their values."""
+    is_binary: bool = False
+    """Whether all filled cells are 0 or 1."""
     total: FiniteFloat = 0.0
     squares: Annotated[FiniteFloat, Field(ge=0)] = 0.0
     """Sum of squared distances from the site's mean; plain squares would cancel for large numbers."""
@@ -70,26 +70,9 @@ class ColumnCounts(Record):
         return ColumnCounts(name=self.name, kind=self.kind, is_withheld=True)
 
     def without_rare(self, min_rows: int) -> "ColumnCounts":
-        """Return the counts without a category or mean of fewer rows; the same object if they have none."""
-        if self.kind != "categories":
-            rare = self.withheld().model_copy(update={"is_rare": self.kind == "numbers"})
-            return rare if 0 < self._smallest_group < min_rows else self
+        """Return the counts without a category of fewer rows; the same object if they have none."""
         frequent = tuple((text, size) for text, size in self.categories if size >= min_rows)
         return self if frequent == self.categories else self.model_copy(update={"categories": frequent})
-
-    @property
-    def _smallest_group(self) -> float:
-        """The fewest rows that the mean describes. That of zeros and ones is a count of each."""
-        if self.is_binary:
-            return min(self.total, self.num_filled - self.total)
-        return self.num_unusual or self.num_filled
-
-    @property
-    def is_binary(self) -> bool:
-        """Whether the sums are those of some zeros and some ones."""
-        ones = self.total
-        zeros = self.num_filled - ones
-        return min(ones, zeros) > 0 and isclose(self.squares, ones * zeros / self.num_filled, rel_tol=1e-6)
 
     @property
     def is_empty(self) -> bool:
@@ -115,7 +98,7 @@ class Column(Record):
     is_float64: bool = False
     """Whether x keeps all its digits until then; otherwise it is rounded to float32 first."""
     limits: tuple[float, float] | None = None
-    """A range, usually of a data dictionary. An x outside it becomes the nearer end."""
+    """A range, of a data dictionary or around clamped statistics. An x outside it becomes the nearer end."""
     log_unit: float = 0.0
     """If positive, x then becomes log(1 + (x - limits[0]) / log_unit), to which the entries above refer."""
     periods_days: Annotated[tuple[float, ...], FailFast()] = ()
@@ -219,6 +202,14 @@ def _without_trend(
     return tuple(changed)
 
 
+def with_limits(column: Column, max_deviations: float) -> Column:
+    """Return a standardised column whose feature is clipped at this distance from 0."""
+    if column.kind not in ("numbers", "dates") or column.limits:
+        return column
+    reach = max_deviations * column.deviation
+    return column.model_copy(update={"limits": (column.mean - reach, column.mean + reach)})
+
+
 def is_tail(counts: ColumnCounts) -> bool:
     """Return whether a column is a position that most lists do not reach, so that other files may lack it."""
     return counts.num_filled <= counts.num_missing and bool(list_pattern(counts.name))
@@ -316,12 +307,12 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
 
 
 def _without_scale(counts: Sequence[ColumnCounts], data: Data) -> Column:
-    """Return a column of unknown scale. Rare numbers keep a feature, since a model may expect its place."""
+    """Return a column of unknown scale. Rare numbers keep a feature, in which a flag can still be learned."""
     name = counts[0].name
     if not any(one.is_rare for one in counts):
         return Column(name=name, kind="unused")
     unit = max(one.unit for one in counts)
-    return Column(name=name, kind="numbers", limits=(0, 0) if data.standardise else None, unit=unit)
+    return Column(name=name, kind="numbers", limits=(-1, 1) if data.standardise else None, unit=unit)
 
 
 def _unrounded(filled: Sequence[ColumnCounts]) -> tuple[float, float] | None:
@@ -364,8 +355,6 @@ def _notes(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], data: Data) -
     unused = [(column.name, counts) for column, counts in pairs if column.kind == "unused"]
     if withheld := [name for name, counts in unused if any(one.is_withheld for one in counts)]:
         yield f"left out, since no device sends their statistics: {listed(withheld)}"
-    if constant := [column.name for column, _ in pairs if column.limits]:
-        yield f"always 0, since they vary in too few rows of each site to be scaled: {listed(constant)}"
 
 
 def are_unlike(counts: Sequence[ColumnCounts]) -> bool:
@@ -439,6 +428,11 @@ def _warnings(
     overlapping = [counts for column, counts in pairs if column.name not in unlike]
     if scales := [found for counts in overlapping if (found := _unlike_scales(counts, devices))]:
         yield f"the devices' numbers differ in scale: {listed(scales)}; check their units and missing values"
+    if unscaled := [column.name for column, _ in pairs if column.limits]:
+        yield (
+            f"clipped to [-1, 1], since no site has enough rows that vary to scale them: {listed(unscaled)}; "
+            "declare their ranges in a data dictionary"
+        )
     if unused:
         yield (
             f"left out as identifiers or free text: {listed(unused)}; list a column in data.categories to "

@@ -22,6 +22,11 @@ class Moments(Record):
     mean: FiniteFloat
     squares: Annotated[FiniteFloat, Field(ge=0)]
     """Sum of squared distances from the mean."""
+    is_withheld: bool = False
+    """Whether a site keeps the true values, since they would describe too few rows."""
+
+
+WITHHELD = Moments(mean=0, squares=0, is_withheld=True)
 
 
 def is_narrow(mean: float, deviation: float) -> bool:
@@ -38,7 +43,10 @@ def pooled(parts: Sequence[tuple[int, Moments]]) -> tuple[float, float]:
     """Return the mean and the standard deviation of all numbers; each part has its size and its moments.
 
     Means are taken relative to the first, so that equal numbers have a deviation of exactly 0.
+    Withheld parts do not count; if there are no others, both results are 0.
     """
+    if not (parts := [(size, one) for size, one in parts if not one.is_withheld]):
+        return 0, 0
     number, first = sum(size for size, _ in parts), parts[0][1].mean
     shift = sum(size * (one.mean - first) for size, one in parts) / number
     squares = sum(one.squares + size * (one.mean - first - shift) ** 2 for size, one in parts)

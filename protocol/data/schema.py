@@ -1,12 +1,12 @@
 """The schema: how all devices of a run encode their data. It follows from a summary of each data set."""
 
 from collections.abc import Mapping, Sequence
-from math import hypot
+from math import hypot, sqrt
 from typing import Annotated, Literal
 
 from pydantic import FailFast, Field, FiniteFloat
 
-from protocol.data.columns import Column, ColumnCounts, agree_on_columns
+from protocol.data.columns import Column, ColumnCounts, agree_on_columns, with_limits
 from protocol.data.dictionary import Dictionary
 from protocol.data.encoder import EncoderUse, described
 from protocol.data.head import PretrainedUse, SavedHead, match_head
@@ -33,6 +33,8 @@ LARGE_INTEGERS = "the samples are large integers that reach the model unscaled, 
 IDENTICAL_SITES = "each device loads its own data, but all data sets are identical"
 NUM_SHOWN = 8
 """Classes that a note names."""
+LEAST_REACH = 20
+"""The least `Schema.max_deviations`. Clamping shrinks the deviation of a small site to a fraction."""
 
 
 class SampleForm(Record):
@@ -88,6 +90,8 @@ class DataSummary(Record):
     """Mean and variance of all values, if samples are integers that become floats."""
     encoder: EncoderUse | None = None
     """None unless an encoder has made some of the columns."""
+    is_clamped: bool = False
+    """Whether means and deviations are rounded, and leave out how far the most extreme rows lie."""
 
     @property
     def has_own_test(self) -> bool:
@@ -128,6 +132,8 @@ class Schema(Record):
     """The `data.decoding_version` with which the run began."""
     integer_scaling: tuple[float, float] | None = None
     """Mean and deviation, if an integer x of a sample becomes the float (x - mean) / deviation."""
+    max_deviations: Annotated[FiniteFloat, Field(ge=0)] = 0
+    """If positive, scaled inputs are clipped here, and the loss of a larger scaled error grows linearly."""
     encoder: EncoderUse | None = None
     """None unless an encoder makes some of the columns."""
     dictionary: Dictionary | None = None
@@ -162,7 +168,14 @@ def agree(
     columns, notes, warnings = (
         agree_on_columns([one.columns for one in summaries], data, devices) if first.columns else ((), [], [])
     )
+    num_train = sum(one.num_train for one in summaries)
+    # With exact statistics, no row lies further than sqrt(num_train) deviations from the mean.
+    max_deviations = max(LEAST_REACH, sqrt(num_train)) if any(one.is_clamped for one in summaries) else 0
+    if max_deviations and data.standardise:
+        columns = tuple(with_limits(column, max_deviations) for column in columns)
     labels, of_labels = _agree_on_labels(summaries, data, devices)
+    label_scaling, of_scaling = _label_scaling(summaries)
+    warnings += of_scaling
     names = first.output_names if len(first.output_names) >= labels.num_outputs and not labels.classes else ()
     if data.is_users and not form.is_problem:
         shown = [*map(str, labels.classes or names)][: labels.num_outputs]
@@ -194,12 +207,13 @@ def agree(
         # Centring would turn the zeros that pad a batch into a signal.
         scaling = (0.0, hypot(mean, deviation) or 1) if form.varies else (mean, deviation or 1)
         notes.append(f"integers x become floats: (x - {scaling[0]:.6g}) / {scaling[1]:.6g}")
+        warnings += _unscaled_warnings("the samples", parts)
     return Schema(
         form=SampleForm(shape=(sum(column.num_features for column in columns),)) if columns else form,
         labels=labels,
-        num_train=sum(one.num_train for one in summaries),
+        num_train=num_train,
         class_shares=_class_shares(summaries, labels),
-        label_scaling=_label_scaling(summaries),
+        label_scaling=label_scaling,
         columns=columns,
         encoder=first.encoder,
         model_revision=first.model_revision,
@@ -208,6 +222,7 @@ def agree(
         finds_stray_quotes=True,
         decoding_version=data.decoding_version,
         integer_scaling=scaling,
+        max_deviations=max_deviations,
         input_names=first.input_names,
         output_names=names[: labels.num_outputs],
         notes=(*dict.fromkeys(line for one in summaries for line in one.notes), *notes),
@@ -300,10 +315,22 @@ def _class_shares(summaries: Sequence[DataSummary], labels: LabelCode) -> tuple[
     return tuple(max(size, 1) / total for size in sizes)
 
 
-def _label_scaling(summaries: Sequence[DataSummary]) -> tuple[tuple[float, float], ...]:
+def _label_scaling(summaries: Sequence[DataSummary]) -> tuple[tuple[tuple[float, float], ...], list[str]]:
+    """Return the mean and the deviation of each output, and warnings."""
     sites = [[(one.num_train, moments) for moments in one.label_moments] for one in summaries]
-    outputs = map(pooled, zip(*filter(None, sites), strict=False))
-    return tuple((mean, deviation or 1) for mean, deviation in outputs)
+    outputs = list(zip(*filter(None, sites), strict=False))
+    warnings = [line for parts in outputs for line in _unscaled_warnings("the labels", parts)]
+    return tuple((mean, deviation or 1) for mean, deviation in map(pooled, outputs)), warnings[:1]
+
+
+def _unscaled_warnings(subject: str, parts: Sequence[tuple[int, Moments]]) -> list[str]:
+    """Return a warning if the only sites whose numbers vary have withheld their statistics."""
+    if pooled(parts)[1] or not any(moments.is_withheld for _, moments in parts):
+        return []
+    return [
+        f"{subject} are not scaled, since no site has enough rows that vary; unless they are near 1, divide "
+        "them by a constant, or declare their range in a data dictionary"
+    ]
 
 
 def _with_classes(counts: LabelCounts, data: Data) -> LabelCounts:

@@ -61,10 +61,10 @@ def test_no_value_of_a_single_row_leaves(hospitals, policy):
     assert [columns[name].get("total", 0) for name in ("test", "dose")] == [0, 0]
     assert not re.search(b"MarkRare|48213", b"".join(fleet.sent[0]))
     limits = {column.name: column.limits for column in read_data(fleet.folder).encoding.columns}
-    assert limits == {"age": None, "ward": None, "test": (0, 0), "dose": (0, 0)}
+    assert limits["test"] == limits["dose"] == (-1, 1)
 
 
-@pytest.mark.parametrize(("standardise", "feature"), [(True, 0), (False, 9)])
+@pytest.mark.parametrize(("standardise", "feature"), [(True, 1), (False, 9)])
 def test_withheld_numbers_keep_their_place_among_the_features(hospitals, standardise, feature):
     for site, home in enumerate(hospitals.homes):
         x = np.random.default_rng(site).normal(size=(100, 4))

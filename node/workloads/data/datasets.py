@@ -140,6 +140,7 @@ class DeviceData:
             else class_weights(experiment, schema),
             decision_offsets=decision_offsets(experiment, schema),
             label_deviations=tuple(deviation for _, deviation in scaling),
+            max_deviations=schema.max_deviations,
             validation=self._source(samples, mine[is_held_out], schema) if is_held_out.any() else None,
             validation_groups=validation_groups,
             test_groups=test_groups,

@@ -16,7 +16,7 @@ from node.workloads.data.reader import Found, Reader, Scan, fingerprint
 from node.workloads.images.decoding import BYTES, ImageSource, Loss, Planes, Resize, count_pixels, decode
 from node.workloads.images.high_depth import has_high_depth
 from protocol.data.labels import LabelKind
-from protocol.data.pixels import PixelCounts, PixelEncoding, add_pixel_counts, agree_on_pixels
+from protocol.data.pixels import PixelCounts, PixelEncoding, PixelRange, add_pixel_counts, agree_on_pixels
 from protocol.errors import BadInput, PrivateInput
 from protocol.experiment.sections.learning import Data
 from protocol.partition import Indices
@@ -103,6 +103,11 @@ class ImageReader(ItemReader):
             if not self._content and add_pixel_counts(self._counts(probed_rows(len(self)))) == BYTES:
                 return BYTES
             return add_pixel_counts(self._counts(range(len(self))))
+
+    def probed_ranges(self) -> list[PixelRange]:
+        """Return the range of each of some images from all over the data set."""
+        with seeded(0):
+            return [one for counts in self._counts(probed_rows(len(self))) for one in counts.ranges]
 
     def scan(self, rows: Indices, wanted: LabelKind) -> Scan:
         """Also inspect images from all over these rows."""

@@ -2,6 +2,8 @@
 
 from contextlib import suppress
 
+import numpy as np
+import numpy.typing as npt
 import torch
 
 from node.learning.global_state.seeded import seeded
@@ -24,7 +26,8 @@ def for_model(x: Inputs, model: Model, schema: Schema) -> Inputs:
     """Return a batch with the type and the scale that the model takes."""
     if schema.integer_scaling:
         mean, deviation = schema.integer_scaling
-        return x.to(torch.float64, copy=True).sub_(mean).div_(deviation).float()
+        scaled = x.to(torch.float64, copy=True).sub_(mean).div_(deviation).float()
+        return scaled.clamp(-limit, limit) if (limit := schema.max_deviations) else scaled
     return x.float() if model.takes_floats and schema.form.dtype != "other" else x
 
 
@@ -37,14 +40,18 @@ def inspect_integers(
     )
     if not (converts or (model and model.takes_floats)):
         return None, []
-    # One at a time, so that no padding counts.
-    x = torch.cat([samples.read(rows[[k]], 0)[0].flatten() for k in probed_rows(len(rows))]).double()
+    x = np.concatenate(probed_values(samples, rows))
     may_scale = data.standardise and not is_private
     if converts and may_scale:
-        return Moments(mean=float(x.mean()), squares=float(x.var(correction=0))), []
+        return Moments(mean=float(x.mean()), squares=float(x.var())), []
     remedy = "set data.standardise_integers = true" if may_scale else "divide them by a constant"
-    warnings = [f"{LARGE_INTEGERS}; {remedy}"] if x.square().mean() > LARGE**2 else []
+    warnings = [f"{LARGE_INTEGERS}; {remedy}"] if np.square(x).mean() > LARGE**2 else []
     return Moments(mean=0, squares=1) if converts else None, warnings
+
+
+def probed_values(samples: Reader, rows: Indices) -> list[npt.NDArray[np.float64]]:
+    """Return the numbers of each of some samples, which are read one at a time so that no padding counts."""
+    return [samples.read(rows[[k]], 0)[0].flatten().double().numpy() for k in probed_rows(len(rows))]
 
 
 def _needs_floats(model: Model, x: torch.Tensor) -> bool:

@@ -1,7 +1,7 @@
 """Readers: the rows of a data set, with labels as the user wrote them."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, TypeAlias
@@ -58,6 +58,10 @@ class Reader(ABC):
 
     def count_columns(self, rows: Indices) -> tuple[ColumnCounts, ...]:
         """Return counts and sums of each column, if this is a table."""
+        return ()
+
+    def column_values(self) -> Sequence[Values]:
+        """Return the columns of which `count_columns` has sums."""
         return ()
 
     def encoded(self, columns: tuple[Column, ...]) -> "Reader":

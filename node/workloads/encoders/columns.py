@@ -16,7 +16,7 @@ def count_vectors(vectors: Mapping[str, Vectors], use: EncoderUse, rows: Indices
     """Return the counts of vectors, which are by the name of their input; hashes have no statistics."""
     if use.kind == "hashing":
         return [ColumnCounts(name=name, kind="hashed", num_filled=len(rows)) for name in vectors]
-    return [one.count(rows) for one in _values(vectors).values()]
+    return [one.count(rows) for one in vector_values(vectors).values()]
 
 
 def other_columns(columns: Sequence[Column], use: EncoderUse) -> list[Column]:
@@ -33,7 +33,7 @@ def scaled_vectors(
     used = [column for column in columns if column.num_features]
     if use.kind == "hashing":
         return [vectors[column.name] for column in used if column.kind == "hashed"]
-    values = _values(vectors)
+    values = vector_values(vectors)
     pairs = [(column, values[column.name]) for column in used if column.name in values]
     return [encode(pairs, "data.encoder", match_case=True)[0]] if pairs else []
 
@@ -43,6 +43,7 @@ def joined(blocks: Sequence[Vectors]) -> Vectors:
     return blocks[0] if len(blocks) == 1 else np.hstack(blocks)
 
 
-def _values(vectors: Mapping[str, Vectors]) -> dict[str, Values]:
+def vector_values(vectors: Mapping[str, Vectors]) -> dict[str, Values]:
+    """Return each feature of the vectors as a column, by its name."""
     named = {f"{name}[{k}]": column for name, x in vectors.items() for k, column in enumerate(x.T)}
     return {name: Values(name, "numbers", column) for name, column in named.items()}

@@ -1,6 +1,6 @@
 """Reads a table or an image folder through its encoder."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -10,10 +10,17 @@ from node.learning.inputs import Inputs
 from node.workloads.data.arrays import ArrayReader
 from node.workloads.data.image_reader import decoded
 from node.workloads.data.reader import Array, Found, Reader, Scan, fingerprint
-from node.workloads.encoders.columns import count_vectors, joined, other_columns, scaled_vectors
+from node.workloads.encoders.columns import (
+    count_vectors,
+    joined,
+    other_columns,
+    scaled_vectors,
+    vector_values,
+)
 from node.workloads.encoders.encoder import Encoder, Samples, Vectors
 from node.workloads.pretrained.texts import count_truncated, max_tokens
 from node.workloads.tables.table import Table
+from node.workloads.tables.values import Values
 from protocol.data.columns import Column, ColumnCounts
 from protocol.data.encoder import SAMPLES, EncoderUse
 from protocol.data.labels import LabelKind
@@ -63,6 +70,11 @@ class EncodedReader(Reader):
         """Return the counts of the other columns, and then those of the vectors."""
         others = self._rest.count(rows) if self._rest else ()
         return *others, *count_vectors(self._vectors, self.use, rows)
+
+    def column_values(self) -> Sequence[Values]:
+        """Return the other columns, and then those of the vectors."""
+        others = self._rest.values if self._rest else ()
+        return *others, *vector_values(self._vectors).values()
 
     def encoded(self, columns: tuple[Column, ...]) -> Reader:
         """Return the reader of the scaled features."""

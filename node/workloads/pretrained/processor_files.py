@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 
 from protocol.errors import BadInput
-from protocol.host.notes import warn
+from protocol.host.notes import say, warn
 
 PROCESSOR = "processor"
 """In the metadata of a file: a ZIP archive in Base64."""
@@ -37,7 +37,8 @@ def pack_processor(processor: object) -> dict[str, str]:
         if packed.tell() > MAX_PACKED_BYTES:
             raise ValueError(f"it has more than {MAX_PACKED_BYTES:,} bytes")
     except Exception as error:  # noqa: BLE001  # of a user's class; training does not depend on it
-        warn(f"the tokenizer is not stored with the model ({error}); copy it into the export yourself")
+        say(f"the tokenizer cannot be saved: {error}")  # a warning leaves a site, and may not quote its data
+        warn("the tokenizer is not stored with the model; copy it into the export yourself")
         return {}
     return {PROCESSOR: b64encode(packed.getvalue()).decode()}
 

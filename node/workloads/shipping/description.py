@@ -30,6 +30,7 @@ def save_description(data: Data, schema: Schema, offsets: tuple[float, ...], fol
         "input_shape": schema.form.shape,
         "input_type": schema.form.dtype,
         "integer_scaling": schema.integer_scaling,
+        "max_deviations": schema.max_deviations,
         "input_names": schema.input_names,
         "match_case": data.match_case,
     }

@@ -25,7 +25,7 @@ from protocol.data import spelling
 from protocol.data.columns import Column, ColumnCounts, ColumnKind
 from protocol.data.record import Record
 from protocol.data.spelling import list_name, listed, match_names
-from protocol.errors import BadInput
+from protocol.errors import BadInput, PrivateInput
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.sections.learning import Data
 from protocol.host.memory import require_free_memory
@@ -235,9 +235,10 @@ def _opened(file: str, copies: int = PARSED_COPIES) -> Iterator[BufferedReader]:
             yield stream
     except (OSError, ValueError) as error:  # ValueError: a path that no file can have
         hint = "; for a file of each device, write {device} in place of *" * ("*" in file)
-        raise BadInput(
-            f"{file}: cannot be read ({getattr(error, 'strerror', None) or error}){hint}"
-        ) from error
+        if reason := getattr(error, "strerror", None):  # unlike a parser, the system quotes no cell
+            line = f"{file}: cannot be read ({reason}){hint}"
+            raise PrivateInput(line, line) from error
+        raise BadInput(f"{file}: cannot be read ({error}){hint}") from error
 
 
 @cache

@@ -79,7 +79,7 @@ class Values:
         squares = float(np.square(x - total / len(x)).cumsum()[-1])
         has_clock = self.kind == "dates" and bool((x % 1).any())
         sums = {"total": total, "squares": squares, "has_clock": has_clock, "date_format": self.date_format}
-        sums["num_unusual"] = int(np.count_nonzero(x != np.median(x)))
+        sums["is_binary"] = bool(((x == 0) | (x == 1)).all())
         return counts.model_copy(update={**sums, "unrounded": _unrounded(exact, x)})
 
     def _categories(self, cells: npt.NDArray[np.int64]) -> tuple[tuple[str, int], ...]:

@@ -16,6 +16,7 @@ import zmq
 from node.control.control import Control, Leave, as_failed
 from node.host.process_info import TorchrunEnv
 from node.host.tensor_bytes import TensorBytes
+from node.site.gate import Gate
 from node.transport.transport import Outlook
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
@@ -184,8 +185,8 @@ def test_stop_after_failure(coordinator, joined):
     coordinator.send(Stop(failure="device 2: killed"))
     with pytest.raises(RunError, match=r"^device 2: killed$") as stopped:
         news_of(joined)
-    assert as_failed(stopped.value).was_stopped
-    assert not as_failed(RunError("device 2: killed")).was_stopped
+    assert as_failed(stopped.value, Gate()).was_stopped
+    assert not as_failed(RunError("device 2: killed"), Gate()).was_stopped
 
 
 def test_refused_join(coordinator, control):

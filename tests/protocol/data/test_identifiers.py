@@ -50,14 +50,6 @@ def test_a_placeholder_does_not_release_the_names_beside_it():
     assert without_identifiers([column], Data())[0][0].categories == (("text 0", 200),)
 
 
-@pytest.mark.parametrize(("ones", "is_withheld"), [(0, False), (1, True), (10, False), (95, True)])
-def test_the_mean_of_a_flag_is_a_count(ones, is_withheld):
-    column = ColumnCounts(
-        name="hiv", kind="numbers", num_filled=100, total=ones, squares=ones - ones**2 / 100
-    )
-    assert column.without_rare(10).is_withheld == is_withheld
-
-
 def test_class_indices_settings_and_a_stored_schema_release_labels():
     labels = LabelCounts(num_samples=800, shape=(), values=counted([10] * 80))
     summary = DataSummary(

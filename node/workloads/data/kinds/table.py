@@ -1,5 +1,7 @@
 """Data in a table, whose columns become features once all devices have agreed on them."""
 
+from collections.abc import Sequence
+
 import numpy as np
 import torch
 
@@ -10,6 +12,7 @@ from node.workloads.encoders.reader import encode_table
 from node.workloads.pretrained.texts import TextReader
 from node.workloads.tables.layout import OnlyHeader
 from node.workloads.tables.table import Table, read_table
+from node.workloads.tables.values import Values
 from protocol.data.columns import Column, ColumnCounts
 from protocol.data.labels import LabelKind
 from protocol.data.schema import SampleForm
@@ -97,6 +100,9 @@ class _TableReader(Reader):
 
     def count_columns(self, rows: Indices) -> tuple[ColumnCounts, ...]:
         return self._table.count(rows)
+
+    def column_values(self) -> Sequence[Values]:
+        return self._table.values
 
     def encoded(self, columns: tuple[Column, ...]) -> Reader:
         return ArrayReader(self._table.features(columns), self._labels, self._file)
