@@ -29,6 +29,7 @@ from protocol.data.private import agreed_schema
 from protocol.data.schema import DataSummary, Schema
 from protocol.data.stored import as_decoded, with_dictionary
 from protocol.errors import BadInput, PrivateInput
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import say, warn
@@ -114,8 +115,9 @@ def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSumm
         return data.summary
     fixed = None
     own_status().update(state="waiting", detail="for the data of the other sites")
-    is_common_folder = experiment.data.is_users and experiment.data.file and not data.summary.is_local
-    if experiment.data.kind == "table" or is_common_folder:  # each site may have its own under that name
+    # Data that are called common may still differ between sites, so their hashes are compared first.
+    is_common = experiment.data.is_users and not data.summary.is_local
+    if is_common or experiment.data.kind == "table" or is_custom(experiment.data.kind):
         fixed = session.coordinator.offer_header(header_of(data), experiment.runtime.join_wall_s)
     if fixed:
         _check_schema(session, data, fixed)

@@ -243,3 +243,15 @@ def test_an_error_leaves_as_its_type_file_and_line(hospitals, line, origin):
     assert MARK in fleet.output(0)
     assert origin in fleet.output(COORDINATOR)
     assert MARK.encode() not in b"".join(fleet.sent[0])
+
+
+def test_sites_compare_the_data_of_a_common_function_before_statistics_leave(hospitals):
+    for site, folder in enumerate([*hospitals.homes, hospitals.hub]):
+        np.save(folder / "labels.npy", np.arange(40.0) + site)
+        (folder / "loader.py").write_text(
+            "import numpy as np, hearsay\n"
+            "def data(**_): return hearsay.Dataset(np.zeros((40, 2)), np.load('labels.npy'))"
+        )
+    fleet = hospitals.run(data={"kind": "loader:data"}, **REGRESSION)
+    assert "have different data" in fleet.output(COORDINATOR)
+    assert fleet.messages(0, "data_read") == []
