@@ -1,11 +1,11 @@
 # make demo       install, then run the quickstart: eight devices learn together over a radio
-# make test       the tests of test-quick, and one real run of each use in the README
-# make test-quick  the tests that are not recorded as slow, and all in files that differ from SINCE=HEAD
-# make test-slow  the tests that make test omits, except those of test-long and test-release
-# make test-durations  the tests of test and test-rest, and records the slow ones; FILES=tests/node for only those
-# make test-long  the long tests: statistics of many runs, benchmarks, whole pages
-# make test-rest  test-slow and test-long in one call, which collects and imports only once
-# make test-release  all that CI leaves out, with real Slurm and Ray: two hours; PARTS=engines for only that part
+# make test       the quick tests, one real run of each use in the README, and files that differ from SINCE=HEAD
+# make test-all   all shares of CI, with containers and host CUDA: under an hour; it continues where it was stopped
+# make test-share  the cheap tests, and the costly ones of SHARE=1 to 7, or of the share that is due in CI
+# make test-files  all shares without containers and host CUDA; FILES=tests/node for only those
+# make next-share  give the next share its turn in CI, once the commit LANDED=origin/main has passed
+# make test-durations  record the times of slow tests; FILES=tests/node for only those
+# make test-release  all that CI leaves out, with real Slurm and Ray; it continues likewise, and PARTS=engines runs one part
 # make test-gpu   the tests that need GPUs; two GPUs suffice for DDP, FSDP2 and nccl
 # make test-host-cuda  those of them that need no nccl, on GPUs that the CPU emulates; needs g++
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
@@ -28,15 +28,18 @@ CONDA ?= micromamba
 ENVS ?= $(VENV)
 SINCE ?= HEAD
 FILES ?=
+SHARE ?= $(word 1,$(file <.ci/share))
+LANDED ?= origin/main
+# A file in which tests are noted when they pass, and are then not run again; see tests/tools/passed.py.
+PASSED ?=
 # The commit of the last release, with which make bench compares.
 RELEASE ?= 64e9d38b
 PROGRAMS ?=
+CHAOS ?= --plans 240
 # Parts of test-release; see tests/tools/release.sh.
 PARTS ?=
 # A file to which the times of all tests are appended; see tests/tools/durations.py.
 TEST_DURATIONS ?=
-# Options of pytest that select files for test-long and test-rest.
-LONG_FILES ?=
 # One worker more than cores: tests that start processes often wait.
 TEST_WORKERS ?= $$(($$(nproc) + 1))
 BIN := $(VENV)/bin
@@ -46,14 +49,14 @@ EXTRAS := $(VENV)/extras
 PIP := $(BIN)/pip install --constraint constraints.txt
 # pytest would rewrite the assertions of every package that has a plugin, such as huggingface_hub.
 PYTEST := $(BIN)/pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest \
-    -p tests.tools.skips -p tests.tools.durations --measure="$(TEST_DURATIONS)"
-TEST := $(PYTEST) -m "not long and not release" -rfEs --dist worksteal -p tests.tools.quick --since=$(SINCE)
+    -p tests.tools.skips -p tests.tools.durations --measure="$(TEST_DURATIONS)" -p tests.tools.passed --passed="$(PASSED)"
+TEST = $(PYTEST) -rfEs --numprocesses $(TEST_WORKERS) --dist worksteal -p tests.tools.selection --since=$(SINCE)
 # Collecting all tests would take a minute.
 GPU_TESTS = -m gpu -rfEs $(shell grep -rlF --include='test_*.py' mark.gpu tests | sort)
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-quick test-slow test-durations test-long test-rest test-release test-gpu test-host-cuda test-versions check simulate chaos reproduce methods picture docs bench flower peers extras clean
+.PHONY: demo test test-all test-share test-files next-share test-durations test-release test-gpu test-host-cuda test-versions check simulate chaos reproduce methods picture docs bench flower peers extras clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -61,27 +64,27 @@ demo: $(VENV)/node.installed
 # Bytecode is kept even with PYTHONDONTWRITEBYTECODE, or each new process would compile it.
 unexport PYTHONDONTWRITEBYTECODE
 
-test: $(VENV)/dev.installed
-	$(TEST) --numprocesses $(TEST_WORKERS) --part=quick --part=smoke
-
 # These tests seldom wait, so a further worker would only repeat the collection.
-test-quick: TEST_WORKERS = logical
-test-quick: $(VENV)/dev.installed
-	$(TEST) --numprocesses $(TEST_WORKERS) --part=quick
+test: TEST_WORKERS = logical
+test: $(VENV)/dev.installed
+	$(TEST) -m "not long and not release" --quick
 
-test-slow: $(VENV)/dev.installed
-	$(TEST) --numprocesses $(TEST_WORKERS) --part=slow
+test-all:
+	tests/tools/all.sh
+
+test-share: $(VENV)/dev.installed
+	$(TEST) -m "not release and not docker" --share=$(SHARE) --durations 20
+
+test-files: $(VENV)/dev.installed
+	$(TEST) -m "not release and not docker" --durations 20 $(FILES)
+
+next-share:
+	$(PYTHON) -m tests.tools.shares $(LANDED)
 
 test-durations: $(VENV)/dev.installed
 	rm -f $(VENV)/durations.jsonl
-	$(TEST) -m "not release" --numprocesses $(TEST_WORKERS) --measure=$(VENV)/durations.jsonl $(FILES); \
+	$(TEST) -m "not release" --measure=$(VENV)/durations.jsonl $(FILES); \
 	    code=$$?; $(BIN)/python -m tests.tools.durations $(VENV)/durations.jsonl && exit $$code
-
-test-long: $(VENV)/dev.installed
-	$(PYTEST) -m "long and not release" -rfEs --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)
-
-test-rest: $(VENV)/dev.installed
-	$(TEST) -m "not release" --numprocesses $(TEST_WORKERS) --part=slow --part=long --durations 20 $(LONG_FILES)
 
 test-release: $(VENV)/dev.installed
 	tests/tools/release.sh $(PARTS)
@@ -113,7 +116,7 @@ simulate: $(VENV)/dev.installed
 	$(BIN)/python -m tests.simulation --plans 100 --accidents
 
 chaos: $(VENV)/dev.installed
-	$(BIN)/python -m tests.tools.chaos --plans 240
+	$(BIN)/python -m tests.tools.chaos $(CHAOS)
 
 reproduce: $(VENV)/node.installed
 	$(BIN)/hearsay reproduce p1 --quick

@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore")]
 @pytest.fixture
 def flower(monkeypatch):
     """Make Flower importable, and return the names of the example's adapter and ClientApp."""
-    assert FLOWER_LIBRARY.is_dir(), f"{FLOWER_LIBRARY} is missing; `make test-long` installs it"
+    assert FLOWER_LIBRARY.is_dir(), f"{FLOWER_LIBRARY} is missing; `make test` installs it"
     monkeypatch.setenv("FLWR_TELEMETRY_ENABLED", "0")
     monkeypatch.setenv("PYTHONPATH", str(FLOWER_LIBRARY), prepend=":")
     monkeypatch.syspath_prepend(FLOWER_LIBRARY)

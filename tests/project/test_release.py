@@ -12,9 +12,12 @@ import pytest
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
 from tests.tools.chaos import __main__ as chaos
+from tests.tools.shares import NUM_SHARES_OF_FILES, SHARES, share_of
 from tests.tools.skips import MARKERS, VARIABLE
 
-PARTS = ["engines", "tests", "versions", "simulate", "chaos"]
+TESTS = [f"tests-{share}" for share in SHARES[:NUM_SHARES_OF_FILES]]
+CHAOS = [f"chaos-{number}" for number in range(1, 5)]
+PARTS = ["engines", "images", *TESTS, "versions", "simulate", *CHAOS]
 SKIPPING = """
 import pytest
 
@@ -50,17 +53,21 @@ def release(tmp_path):
     """Return a function that runs a copy of the script. Its keyword arguments replace the code of mocks."""
     (tmp_path / "tests/tools").mkdir(parents=True)
     script = shutil.copy(ROOT / "tests/tools/release.sh", tmp_path / "tests/tools")
+    shutil.copy(ROOT / "tests/tools/stages.sh", tmp_path / "tests/tools")
     folder = tmp_path / ".venv/extras/bin"
     folder.mkdir(parents=True)
+    (tmp_path / ".venv/bin").symlink_to(folder)
 
     def release(*parts, **replaced):
-        mocks = dict.fromkeys(["apt-get", "sudo", "ip", "unshare", "micromamba", "python"], "")
+        mocks = dict.fromkeys(
+            ["apt-get", "sudo", "ip", "unshare", "micromamba", "python", "pytest", "git"], ""
+        )
         for name, code in (mocks | {"make": "echo ran $1"} | replaced).items():
             (folder / name).write_text(f"#!/bin/sh\n{code}\n")
             (folder / name).chmod(0o755)
         done = run(tmp_path, script, *parts, PATH=f"{folder}:{os.environ['PATH']}")
-        lines = re.findall(r"^(\w+) +(\w+) +\d+ s(.*)$", done.stdout, re.MULTILINE)
-        results = {part: result + remark for part, result, remark in lines}
+        lines = re.findall(r"^(\S+) +\d+ s wall-clock +\d+ s CPU, (.*)$", done.stdout, re.MULTILINE)
+        results = dict(lines)
         return done.returncode, results, done.stdout.partition("== skipped\n")[2].splitlines()
 
     return release
@@ -73,21 +80,29 @@ def test_all_parts_run(release):
 @pytest.mark.parametrize(
     ("mocks", "failed"),
     [
-        ({"python": "exit 1"}, ["tests"]),
+        ({"python": "exit 1"}, TESTS),
+        ({"pytest": "exit 1"}, ["images"]),
         ({"unshare": 'case "$*" in *pytest*) exit 1; esac'}, ["engines"]),
-        ({"make": '[ "$1" != extras ]'}, ["engines", "tests"]),
+        ({"make": '[ "$1" != extras ]'}, ["engines", *TESTS]),
         ({"make": '[ "$1" != simulate ]'}, ["simulate"]),
     ],
 )
 def test_other_parts_run_after_a_failure(release, mocks, failed):
     code, results, _ = release(**mocks)
-    assert (code, results) == (1, dict.fromkeys(PARTS, "passed") | dict.fromkeys(failed, "FAILED"))
+    assert (code, results) == (1, dict.fromkeys(PARTS, "passed") | dict.fromkeys(failed, "failed"))
+
+
+def test_a_second_call_repeats_only_the_plans_that_have_not_passed(release, tmp_path):
+    release("chaos", make='echo $2 >>plans; [ "$2" != "CHAOS=--plans 60 --first 61" ]')
+    _, results, _ = release("chaos", make="echo $2 >>plans")
+    assert results == dict.fromkeys(CHAOS, "passed earlier") | {"chaos-2": "passed"}
+    assert re.findall(r"--first (\d+)", (tmp_path / "plans").read_text()) == ["1", "61", "121", "181", "61"]
 
 
 def test_skipped_parts_are_listed(release):
     code, results, skipped = release("engines", "chaos", unshare="exit 1")
-    assert (code, results) == (0, {"engines": "skipped", "chaos": "passed"})
-    assert skipped == ["engines: no network namespace here", *(f"{one}: not in PARTS" for one in PARTS[1:4])]
+    assert (code, results) == (0, {"engines": "skipped"} | dict.fromkeys(CHAOS, "passed"))
+    assert skipped == ["engines: no network namespace here", *(f"{one}: not in PARTS" for one in PARTS[1:-4])]
 
 
 @pytest.mark.parametrize("give_up", [pytest.skip, pytest.fail, sys.exit])
@@ -106,10 +121,18 @@ def test_unknown_part_is_refused(release):
 @pytest.mark.processes
 def test_all_that_ci_may_skip_is_selected_and_listed(release, tmp_path):
     write_tests(tmp_path, [*MARKERS, "long"])
-    code, results, skipped = release(python=f'exec "{sys.executable}" "$@" --numprocesses 0')
-    assert (code, sorted(skipped)) == (0, [f"1 of the tests: no {name}" for name in sorted(MARKERS)])
-    assert results["tests"] == f"passed, but skipped {len(MARKERS)} of its tests"
-    assert results["chaos"] == "passed"
+    part = f"tests-{share_of('test_marked.py')}"
+    real = f'exec "{sys.executable}" '
+    code, _, skipped = release(
+        "images",
+        part,
+        python=real + '"$@" --numprocesses 0',
+        pytest=real + '-m pytest --disable-plugin-autoload "$@"',
+    )
+    assert code == 0
+    assert sorted(line for line in skipped if "PARTS" not in line) == [
+        f"1 of the tests: no {name}" for name in sorted(MARKERS)
+    ]
 
 
 @pytest.mark.processes

@@ -1,8 +1,8 @@
 """The record of slow tests, and a pytest plugin that measures tests for it.
 
 `pytest --measure FILE` appends the times of all tests to a file, and `python -m tests.tools.durations FILE`
-copies them into the record. These are two steps because the record divides the tests between two stages of
-CI, so it must not change while CI runs. A test caps the recorded seconds.
+copies them into the record. These are two steps because the record selects the tests of CI, so it must not
+change while CI runs. A test caps the recorded seconds of each share.
 """
 
 import argparse
@@ -25,9 +25,8 @@ RECORD = "tests/slow.txt"
 HEADER = "# The slow tests: CPU seconds, wall-clock seconds, marker and name. See docs/developers/testing.md."
 SLOW_CPU_S = 0.06
 SLOW_WALL_S = 2.0
-# Except for long ones, these tests compute in processes that are not children of pytest, so most of their CPU
-# time is unknown.
-SLOW_MARKERS = {"processes", "docker", "engines", "gpu", "long"}
+# Most of these tests compute in processes that are not children of pytest, so their CPU time is unknown.
+SLOW_MARKERS = {"processes", "docker", "engines", "gpu", "long", "release"}
 SLOW_FIXTURES = {"commands", "browser"}
 
 
@@ -65,7 +64,7 @@ class Timer:
                 "name": recorded_name(item.nodeid),
                 "cpu_s": cpu_s,
                 "wall_s": wall_s,
-                "is_slow": cpu_s >= SLOW_CPU_S or wall_s >= SLOW_WALL_S or must_be_recorded(item),
+                "is_slow": cpu_s >= SLOW_CPU_S or wall_s >= SLOW_WALL_S or is_known_as_slow(item),
             }
         return report
 
@@ -86,7 +85,7 @@ class Writer:
         terminalreporter.write_line(f"The host used {host_cpu_s() - self.began_cpu_s:.0f} s of CPU time.")
 
 
-def must_be_recorded(item: pytest.Function) -> bool:
+def is_known_as_slow(item: pytest.Function) -> bool:
     """Return whether a test is known to be slow without a measurement."""
     markers = {marker.name for marker in item.iter_markers()}
     return bool(SLOW_MARKERS & markers or SLOW_FIXTURES.intersection(item.fixturenames))
@@ -164,7 +163,7 @@ def wall_s_of_smoke(record: dict[str, Entry]) -> float:
 
 
 class Collector:
-    """A pytest plugin that notes the marker of every test, and the tests that CI needs in the record."""
+    """A pytest plugin that notes the marker of every test, and the tests that belong into the record."""
 
     def __init__(self) -> None:
         self.markers: dict[str, str] = {}
@@ -173,7 +172,7 @@ class Collector:
     def pytest_itemcollected(self, item: pytest.Function) -> None:
         name = recorded_name(item.nodeid)
         self.markers[name] = marker_of(item)
-        if must_be_recorded(item) and self.markers[name] != "release":
+        if is_known_as_slow(item) and self.markers[name] != "release":
             self.needed.add(name)
 
 
@@ -196,7 +195,7 @@ def main() -> None:
     smoke_s = wall_s_of_smoke(record)
     sys.stdout.write(f"The tests of CI take {in_ci_s:,.0f} s, and smoke tests {smoke_s:.0f} s.\n")
     if files := " ".join(sorted({file_of(name) for name in collector.needed - record.keys()})):
-        sys.stdout.write(f'CI will fail unrecorded slow tests; run make test-durations FILES="{files}"\n')
+        sys.stdout.write(f'Some slow tests have no time; run make test-durations FILES="{files}"\n')
 
 
 if __name__ == "__main__":

@@ -1,19 +1,22 @@
 #!/usr/bin/env bash
 # Usage: release.sh [PART]...
-# Runs what .ci/run leaves out, continues after a failure, and ends with the results and all that was skipped.
-set -uo pipefail
+# Runs what make test-all leaves out, goes on after a failure, and ends with the results and all that was skipped.
+# A later call omits the parts and the tests that have passed on this source.
 cd "$(dirname "$0")/../.."
+. tests/tools/stages.sh
 
-parts='engines   real clusters of Slurm and Ray on this host
-tests     the other tests that CI omits or may skip: studies, optional packages, real GPUs
-versions  make test-versions
-simulate  make simulate
-chaos     make chaos'
+parts='engines     real clusters of Slurm and Ray on this host
+images      the container tests that CI omits
+tests-1..7  by share, the other tests that CI omits or may skip: studies, optional packages, real GPUs
+versions    make test-versions
+simulate    make simulate
+chaos-1..4  the plans of make chaos, 60 in each'
+names=(engines images tests-{1..7} versions simulate chaos-{1..4})
 
-box=${DOCKER_BOX:-../shared/dockerbox/run}  # as in .ci/run
 bin=$PWD/.venv/extras/bin
-pytest=("$bin/python" -m pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest -rfEs --durations 10)
-results=()
+progress=$(progress_folder)
+options=(-p tests.tools.passed --passed="$progress/release" -p tests.tools.durations --measure="${TEST_DURATIONS:-}" -rfEs --durations 10)
+pytest=("$bin/python" -m pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest "${options[@]}")
 skips=()
 code=0
 
@@ -35,51 +38,48 @@ part_engines() {
     "${isolated[@]}" sh -c "$network"' && exec "$@"' - "${pytest[@]}" -m engines | tee -a "$log"
 }
 
+part_images() {
+    local engine=(env)
+    local markers=docker
+    if [ -x "$box" ]; then  # CI runs the other container tests there
+        # As in stages.sh, but a base image has a second copy of torch.
+        engine=(env TORCH_INDEX="${TORCH_INDEX:-}" BOX_SIZE="${BOX_SIZE:-18g}" "$box" --net sh -c 'tests/tools/python_image.sh && exec "$@"' -)
+        markers='docker and release'
+    fi
+    "${engine[@]}" "$PWD/.venv/bin/pytest" "${options[@]}" -m "$markers" $(files_with docker) | tee -a "$log"
+}
+
 part_tests() {
     local PATH=$bin:$PWD/.venv/bin:$PATH
-    local markers='release or optional or gpu or docker'
-    local failed=0
     kpsewhich booktabs.sty >/dev/null 2>&1 || install texlive-latex-recommended
     command -v pdftotext >/dev/null || install poppler-utils
     command -v "${HEARSAY_CHROMIUM:-chromium-headless-shell}" >/dev/null || install chromium-headless-shell fonts-liberation
     install_network_programs
     make extras || return
-    if [ -x "$box" ]; then  # CI runs the other container tests
-        markers='(release or optional or gpu) and not docker'
-        # As in .ci/run, but a base image has a second copy of torch.
-        TORCH_INDEX=${TORCH_INDEX:-} BOX_SIZE=${BOX_SIZE:-18g} "$box" --net sh -c 'tests/tools/python_image.sh && exec "$@"' - \
-            "$PWD/.venv/bin/pytest" -m 'docker and release' -rfEs tests/hearsay/deploy | tee -a "$log" || failed=1
-    fi
-    "${pytest[@]}" -m "($markers) and not engines" --numprocesses logical --dist worksteal | tee -a "$log" || failed=1
-    return $failed
+    "${pytest[@]}" -m '(release or optional or gpu) and not engines and not docker' -p tests.tools.selection --share="$1" \
+        --numprocesses logical --dist worksteal | tee -a "$log"
 }
 
 part_versions() {
     if command -v "${CONDA:-micromamba}" >/dev/null; then
-        make test-versions
+        make test-versions && touch "$stamp"
     else
         skip "versions: ${CONDA:-micromamba} is not installed; CONDA names another program"
     fi
 }
 
 part_simulate() {
-    make simulate
+    make simulate && touch "$stamp"
 }
 
 part_chaos() {
     install_network_programs
-    make chaos
+    make chaos CHAOS="--plans 60 --first $((60 * $1 - 59))" && touch "$stamp"
 }
 
+# If a program cannot be installed, the tests that need it are skipped.
 install_network_programs() {
     PATH=$PATH:/usr/sbin command -v ip tc nft | [ "$(wc -l)" = 3 ] || install iproute2 nftables
-}
-
-# If this is not possible, the tests that need the programs are skipped.
-install() {
-    local as_root=(env DEBIAN_FRONTEND=noninteractive)
-    [ "$(id -u)" = 0 ] || as_root=(sudo "${as_root[@]}")
-    "${as_root[@]}" apt-get update -qq && "${as_root[@]}" apt-get install -qq --yes --no-install-recommends "$@" >/dev/null
 }
 
 skip() {
@@ -98,8 +98,14 @@ count_skipped() {
     skipped_tests | awk '{ sum += $1 } END { print sum + 0 }'
 }
 
+# A name without its number selects all such parts.
+is_selected() {
+    [ ${#selected[@]} = 0 ] || [[ " ${selected[*]} " = *" $1 "* || " ${selected[*]} " = *" ${1%-*} "* ]]
+}
+
+selected=("$@")
 for part; do
-    if ! declare -F "part_$part" >/dev/null; then
+    if [[ " ${names[*]} ${names[*]%-*} " != *" $part "* ]]; then
         printf '%s: no such part; the parts are\n%s\n' "$part" "$parts" >&2
         exit 2
     fi
@@ -107,28 +113,28 @@ done
 
 log=$(mktemp)
 trap 'rm "$log"' EXIT
-for part in $(cut -d ' ' -f 1 <<<"$parts"); do
-    if [ $# -gt 0 ] && [[ " $* " != *" $part "* ]]; then
+for part in "${names[@]}"; do
+    if ! is_selected "$part"; then
         skip "$part: not in PARTS"
         continue
     fi
-    printf '\n== %s: %s (%s)\n' "$part" "$(sed -n "s/^$part  *//p" <<<"$parts")" "$(date +%T)"
-    began_wall_s=$SECONDS
+    begin_stage "$part"
+    stamp=$progress/$part  # of a part without pytest, which notes each test
     skipped_before=$(count_skipped)
     result=passed
-    if ! "part_$part"; then
-        result=FAILED
+    if [ -e "$stamp" ]; then
+        result='passed earlier'
+    elif ! "part_${part%-*}" "${part#*-}"; then
+        result=failed
         code=1
     fi
-    line=$(printf '%-9s %-7s %5d s' "$part" "$result" $((SECONDS - began_wall_s)))
     skipped=$(($(count_skipped) - skipped_before))
-    [ $skipped = 0 ] || line+=", but skipped $skipped of its tests"
-    results+=("$line")
+    [ $skipped = 0 ] || result+=", but skipped $skipped of its tests"
+    end_stage "$result"
 done
 
-printf '\n== results\n'
-printf '%s\n' "${results[@]}"
-grep -E '^(FAILED|ERROR) tests/' "$log"
+finish
+grep -E '^(FAILED|ERROR) tests/' "$log" || true
 printf '\n== skipped\n'
 { skipped_tests; printf '%s\n' "${skips[@]}"; } | grep . || echo nothing
 exit $code

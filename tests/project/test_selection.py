@@ -1,25 +1,21 @@
-"""The targets of the Makefile run each test of CI exactly once between them, and record the slow ones."""
+"""The targets of the Makefile select tests, continue after an interruption, and record the slow ones."""
 
 import os
 import re
 import shutil
 import subprocess
 import sys
+from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
-from tests.tools.durations import (
-    RECORD,
-    read_record,
-    recorded_name,
-    update_record,
-    wall_s_in_ci,
-    wall_s_of_smoke,
-)
-from tests.tools.quick import VARIABLE, changed_files
+from tests.tools.durations import RECORD, file_of, read_record, recorded_name, update_record, wall_s_of_smoke
+from tests.tools.selection import changed_files, is_costly
+from tests.tools.shares import SHARES, TURN, share_of
 
 FILE = "tests/test_a.py"
 TESTS = """
@@ -51,13 +47,17 @@ def test_release(_):
     pass
 """
 SLOW = ["computes[0.2]", "forks", "long", "smoke"]
+OWN_SHARE = share_of(FILE)
+OTHER_SHARE = SHARES[SHARES.index(OWN_SHARE) - 1]
 needs_git = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 
 
 @pytest.fixture
 def root(tmp_path):
     """Return a project with one test file, whose slow tests are recorded."""
-    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n processes\n smoke\n long\n release\n")
+    (tmp_path / "pytest.ini").write_text(
+        "[pytest]\nmarkers =\n processes\n smoke\n long\n release\n docker\n"
+    )
     (tmp_path / ".venv").mkdir()
     (tmp_path / "tests").mkdir()
     (tmp_path / FILE).write_text(TESTS)
@@ -66,7 +66,8 @@ def root(tmp_path):
 
 
 def measurement(name, is_slow=True):
-    return {"name": f"{FILE}::test_{name}", "cpu_s": 9, "wall_s": 9, "is_slow": is_slow}
+    wall_s = 0.2 if name.startswith("computes") else 9
+    return {"name": f"{FILE}::test_{name}", "cpu_s": 9, "wall_s": wall_s, "is_slow": is_slow}
 
 
 def markers(names):
@@ -82,9 +83,9 @@ def run(root, *command):
     return subprocess.check_output(command, cwd=root, env=variables, text=True, timeout=RUN_WALL_S)
 
 
-def commit(root):
+def commit(root, file=FILE):
     run(root, "git", "init")
-    run(root, "git", "add", FILE)
+    run(root, "git", "add", file)
     run(root, "git", "-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "--message=Add tests")
 
 
@@ -96,28 +97,72 @@ def make(root, *arguments):
 
 
 @pytest.mark.processes
-def test_stages_of_ci_run_and_measure_each_test_once_outside_a_repository(root):
-    before = read_record(root)
-    assert make(root, "test", "TEST_DURATIONS=times") == ["computes[0]", "smoke"]
-    assert make(root, "test-slow", "TEST_DURATIONS=times") == ["computes[0.2]", "forks"]
-    assert make(root, "test-long", "TEST_DURATIONS=times") == ["long"]
-    assert make(root, "test-rest") == ["computes[0.2]", "forks", "long"]
-    assert read_record(root) == before
+def test_a_share_omits_only_the_costly_tests_of_others(root):
+    assert make(root, "test") == ["computes[0]", "smoke"]
+    assert make(root, "test-share", f"SHARE={OTHER_SHARE}") == ["computes[0]", "computes[0.2]"]
+    everything = ["computes[0]", "computes[0.2]", "forks", "smoke", "long"]
+    assert make(root, "test-share", f"SHARE={OWN_SHARE}") == make(root, "test-files") == everything
+
+
+@pytest.mark.processes
+def test_an_unrecorded_slow_test_runs_in_the_share_of_its_file(root):
     (root / RECORD).unlink()
-    run(root, sys.executable, "-m", "tests.tools.durations", "times")
-    assert set(recorded(root)) >= set(SLOW)
+    assert make(root, "test") == ["computes[0]", "computes[0.2]", "smoke"]
+    assert "forks" in make(root, "test-share", f"SHARE={OWN_SHARE}")
 
 
 @needs_git
 @pytest.mark.processes
-def test_unknown_tests_and_changed_files_are_quick(root):
+def test_changed_files_always_run(root):
     commit(root)
     (root / FILE).write_text(TESTS.replace("0.2]", "0.2, 0.01]"))
     assert changed_files(root, "HEAD") == {FILE, RECORD}
     commit(root)
-    assert make(root, "test-quick") == ["computes[0]", "computes[0.01]"]
+    assert make(root, "test") == ["computes[0]", "computes[0.01]", "smoke"]
     everything = ["computes[0]", "computes[0.2]", "computes[0.01]", "forks", "smoke"]
     assert make(root, "test", "SINCE=HEAD~") == everything
+    assert make(root, "test-share", f"SHARE={OTHER_SHARE}", "SINCE=HEAD~") == [*everything, "long"]
+
+
+def test_stored_releases_belong_to_every_share():
+    assert not is_costly("tests/releases/test_format3.py::test_opens", None)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("workers", "fault"), [(1, "assert False"), (0, "raise KeyboardInterrupt"), (0, "pytest.skip()")]
+)
+def test_a_run_continues_with_what_has_not_passed(root, workers, fault):
+    other = root / "tests/test_b.py"
+    other.write_text(f"import os, pytest\ndef test_b():\n    if os.path.exists('fault'):\n        {fault}")
+    (root / "fault").touch()
+    arguments = "test-files", "PASSED=passed", f"TEST_WORKERS={workers}"
+    with suppress(subprocess.CalledProcessError):
+        make(root, *arguments)
+    (root / "fault").unlink()
+    assert make(root, "test-files", "PASSED=passed") == ["b"]
+    assert make(root, *arguments) == []
+    other.write_text(other.read_text() + "\n")
+    assert make(root, "test-files", "PASSED=passed") == ["b"]
+
+
+@needs_git
+def test_the_turn_advances_once_for_each_landing(root):
+    turn = root / TURN
+    turn.parent.mkdir()
+    turn.write_text(f"{SHARES[-1]} 0123abc\n")
+    commit(root, TURN)
+    landed = run(root, "git", "rev-parse", "HEAD").strip()
+    for _ in range(2):
+        make(root, "next-share", f"LANDED={landed[:8]}", f"PYTHON={sys.executable}")
+        assert turn.read_text().split() == [SHARES[0], landed]
+    with pytest.raises(subprocess.CalledProcessError):
+        make(root, "next-share", "LANDED=mian", f"PYTHON={sys.executable}")
+    assert turn.read_text().split() == [SHARES[0], landed]
+
+
+def test_the_due_share_exists():
+    assert (ROOT / TURN).read_text().split()[0] in SHARES
 
 
 @pytest.mark.processes
@@ -143,27 +188,20 @@ def test_record_follows_markers_and_parameters(root):
     assert recorded(root) == ["forks", "long", "smoke"]
     assert [entry.marker for entry in read_record(root).values()] == ["-", "release", "smoke"]
     assert "The tests of CI take 18 s, and smoke tests 9 s." in output
-    assert "unrecorded" not in output
+    assert "test-durations" not in output
     (root / RECORD).unlink()
     assert f'make test-durations FILES="{FILE}"' in run(root, sys.executable, "-m", "tests.tools.durations")
 
 
-@pytest.mark.processes
-def test_ci_fails_slow_tests_that_would_escape_the_cap(root):
-    wrong = markers(SLOW) | {f"{FILE}::test_smoke": "release"}
-    update_record(root, [measurement("forks", is_slow=False)], wrong)
-    assert make(root, "test") == ["computes[0]", "forks", "smoke"]
-    with pytest.raises(subprocess.CalledProcessError) as failed:
-        make(root, "test", f"{VARIABLE}=required")
-    assert "1 passed, 4 deselected, 2 errors" in failed.value.output
-    assert f"lacks this slow test; run make test-durations FILES={FILE}" in failed.value.output
-    assert "has another marker for this test" in failed.value.output
-
-
 def test_recorded_seconds_stay_within_their_caps():
-    """Make room by thinning tests, or by marking them `release`. The caps stay, since CI has 90 minutes."""
+    """Make room by making tests cheaper, or by adding a share. The caps stay, since CI has 30 minutes."""
     record = read_record(ROOT)
-    assert 0 < wall_s_in_ci(record) <= 11_000
+    wall_s = Counter()
+    for name, entry in record.items():
+        if entry.marker == "-":
+            wall_s[share_of(file_of(name)) if is_costly(name, entry) else "always"] += entry.wall_s
+    always_s = wall_s.pop("always")
+    assert 0 < always_s + max(wall_s.values()) <= 3000
     assert 0 < wall_s_of_smoke(record) <= 100
 
 
