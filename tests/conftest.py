@@ -4,11 +4,13 @@ import gc
 import json
 import logging
 import os
+import shutil
 import signal
 from contextlib import suppress
 from functools import cache, partial
 from importlib import import_module
 from itertools import count
+from multiprocessing import forkserver
 from pathlib import Path
 
 # Workers share the cores. Threads of torch that wait for each other would spin, and take minutes for seconds.
@@ -27,7 +29,7 @@ from tests.support import ROOT
 from tests.support.build_once import build_once
 from tests.support.forked_python import write_program
 from tests.support.hold import VARIABLE, Hold
-from tests.support.preloaded import Commands
+from tests.support.preloaded import DEVICE_LIBRARIES, Commands
 from tests.support.runs import (
     NUM_PARAMETERS,
     PARAMETERS_NORM_SQ,
@@ -105,6 +107,18 @@ def state_home(tmp_path_factory):
     """Let coordinators keep their state in a temporary folder, where killed ones leave it."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def preloaded_libraries():
+    """Let this process's fork server import the libraries of all tests, not only those of its first run.
+
+    Otherwise each device of a later run would import them again.
+    """
+    usual = forkserver.set_forkserver_preload
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(forkserver, "set_forkserver_preload", lambda names: usual([*names, *DEVICE_LIBRARIES]))
         yield
 
 
@@ -236,23 +250,28 @@ def once(request, tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def whole_run(shell, tmp_path_factory):
-    """Return a function that runs the small experiment; runs with equal settings are cached.
+def whole_run(shell, once, tmp_path_factory):
+    """Return a function that runs the small experiment; equal settings run once for all workers.
+
+    Each worker gets a copy of the run's folder, since some commands lock it or add files.
 
     code: expected exit code.
     """
-    folder = tmp_path_factory.mktemp("whole-runs")
+    copies = tmp_path_factory.mktemp("whole-runs")
     numbers = count()
-    (folder / "small.toml").write_text(SMALL)
 
     @cache
     def run(*settings, code=0):
-        out = folder / f"run-{next(numbers)}"
-        overrides = [part for setting in settings for part in ("--set", setting)]
-        ended, stdout, stderr = shell(
-            "run", folder / "small.toml", *overrides, "--no-figure", "--json", "--out", out
-        )
+        def build(folder):
+            (folder / "small.toml").write_text(SMALL)
+            overrides = [part for setting in settings for part in ("--set", setting)]
+            return shell(
+                "run", folder / "small.toml", *overrides, "--no-figure", "--json", "--out", folder / "run"
+            )
+
+        folder, (ended, stdout, stderr) = once(build, key=repr(settings))
         assert ended == code, stderr
+        out = shutil.copytree(folder / "run", copies / f"run-{next(numbers)}")
         return WholeRun(json.loads(stdout), stderr, out)
 
     return run

@@ -32,3 +32,11 @@ def test_failed_build_leaves_nothing_to_the_next_worker(tmp_path):
         build_once(build, tmp_path)
     folder, _ = build_once(build, tmp_path)
     assert [file.name for file in folder.iterdir()] == ["built"]
+
+
+def test_each_key_has_its_own_folder(tmp_path):
+    def build(folder):
+        return folder.name
+
+    first, other, again = (build_once(build, tmp_path, key) for key in ("a", "b", "a"))
+    assert first == again != other

@@ -5,6 +5,7 @@ caches are shared, its own and those of the server that it forks its devices fro
 in the usual way, so that this way is tested, too (test_environment.py, test_launcher.py).
 """
 
+import atexit
 import ctypes
 import gc
 import json
@@ -16,6 +17,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from concurrent.futures import TimeoutError as NotYet
 from contextlib import suppress
@@ -33,7 +35,7 @@ import typer.main
 from coordinator.__main__ import _environment
 from coordinator.launch.fork_server import remove_socket
 from protocol.host.garbage import freeze_objects
-from protocol.host.system import watch_process
+from protocol.host.system import set_exit_code, watch_process
 from tests.support import ROOT, forked_python, hold
 from tests.support.runs import RUN_WALL_S
 from tests.support.stacks import stacks
@@ -65,6 +67,8 @@ PRELOAD = (
     "node.workloads.tables.formats",
     "node.workloads.tables.roles",
 )
+DEVICE_LIBRARIES = ("torch._dynamo", "pandas", "scipy.signal", "sklearn.linear_model")
+"""Slow imports of the devices that have custom components, tables, privacy or a verdict."""
 WARM_UP = "from coordinator.launch.fork_server import warm_up; warm_up()"
 """Forks the server of devices while the process still has a single thread."""
 HEARSAY = "from coordinator.__main__ import main; main()"
@@ -301,6 +305,32 @@ def build_command_line():
     typer.main.get_command(import_module("hearsay.cli.app").app)
 
 
+def run_script(requester, *arguments):
+    """Run a script of `forked_python`, and end it at once; after an uncaught error, Python ends as usual."""
+    try:
+        forked_python.interpret(watch_process(requester), list(arguments))
+    except SystemExit as end:
+        if isinstance(end.code, int | None):
+            end_script(end.code or 0)
+        raise
+    end_script(0)
+
+
+def end_script(code):
+    """Wait for threads and call exit handlers as Python does, but unload no modules, which takes seconds.
+
+    Returns if a file is still open for writing, since only the usual shutdown flushes it.
+    """
+    set_exit_code(code)  # first, so that an exit handler can choose another one
+    threading._shutdown()
+    atexit._run_exitfuncs()
+    if not any(file.fd > 2 and getattr(file, "mode", "w") != "r" for file in psutil.Process().open_files()):
+        with suppress(OSError, ValueError):  # a stream is closed: Python decides what that means
+            sys.stdout.flush()
+            sys.stderr.flush()
+            ctypes.PyDLL(None).exit(code)  # `os._exit` would skip what `set_exit_code` registers
+
+
 def main():
     """Load everything, and turn each fork into a command."""
     for module in PRELOAD:
@@ -317,9 +347,8 @@ def main():
     tempfile.tempdir = None  # chosen during the imports, in another environment
     multiprocessing.util.spawnv_passfds = fork_server
     if program is None:
-        requester, *arguments = arguments
-        forked_python.interpret(watch_process(requester), arguments)
-        return  # scripts rely on the usual shutdown of Python
+        run_script(*arguments)
+        return
     environment = _environment()  # it may also leave variables out
     os.environ.clear()
     os.environ.update(environment)

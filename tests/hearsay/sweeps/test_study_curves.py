@@ -3,7 +3,6 @@
 import json
 import re
 import shutil
-from contextlib import chdir
 
 import numpy as np
 import pandas as pd
@@ -41,16 +40,19 @@ class Ours(hearsay.Method):
 
 
 @pytest.fixture(scope="module")
-def project(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("project")
-    rows = pd.DataFrame(np.random.default_rng(0).normal(size=(200, 2)), columns=["a", "b"])
-    rows.assign(kind=np.where(rows["a"] > 0, "high", "low")).to_csv(folder / "rows.csv", index=False)
-    (folder / "experiment.toml").write_text(EXPERIMENT)
-    (folder / "ours.py").write_text(OURS)
-    axes = f"variant=all {X}=10,25 seed=1:2 --tune training.learning_rate=0.01,0.3 --tune-on validation"
-    with chdir(folder):
-        result = invoke("sweep", "experiment.toml", *axes.split(), "--jobs", 1, "--out", "sweep")
-    assert result.exit_code == 0, result.output
+def project(once, commands):
+    def build(folder):
+        rows = pd.DataFrame(np.random.default_rng(0).normal(size=(200, 2)), columns=["a", "b"])
+        rows.assign(kind=np.where(rows["a"] > 0, "high", "low")).to_csv(folder / "rows.csv", index=False)
+        (folder / "experiment.toml").write_text(EXPERIMENT)
+        (folder / "ours.py").write_text(OURS)
+        axes = f"variant=all {X}=10,25 seed=1:2 --tune training.learning_rate=0.01,0.3 --tune-on validation"
+        ended = commands.run(
+            "sweep", "experiment.toml", *axes.split(), "--jobs", 1, "--out", "sweep", cwd=folder
+        )
+        assert ended.returncode == 0, ended.stderr
+
+    folder, _ = once(build)
     return folder
 
 
