@@ -61,12 +61,15 @@ def interpret(sentinel, arguments):
     # Each new Python has its own random numbers. The requesting process must not import these libraries.
     sys.modules["torch"].seed()
     sys.modules["numpy"].random.seed()
-    if arguments[0] == "-u":  # as torchrun passes it
+    has_safe_path = arguments[0] == "-P"
+    if arguments[0] in ("-u", "-P"):  # as torchrun and containers pass them
         arguments = arguments[1:]
     sys.stdout.reconfigure(line_buffering=True)
     first, *rest = arguments
     folder = Path.cwd() if first in ("-c", "-m") else Path(first).resolve().parent
-    sys.path[:0] = [str(folder), *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))]
+    sys.path[:0] = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
+    if not has_safe_path:
+        sys.path.insert(0, str(folder))
     if first == "-c":
         sys.argv = [first, *rest[1:]]
         exec(rest[0], {"__name__": "__main__"})  # noqa: S102

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 from types import SimpleNamespace
 
 import pytest
@@ -68,7 +67,7 @@ def reserved(service):
     return sorted(map(int, request.get("device_ids", range(4))))
 
 
-def in_containers(wanted, folder, command=SHOW):
+def in_containers(python, wanted, folder, command=SHOW):
     """Run the commands of the devices' containers on this host; return what each script prints."""
     os.mkfifo(folder / "coordinator")
     pipe = os.open(folder / "coordinator", os.O_RDWR)
@@ -78,7 +77,7 @@ def in_containers(wanted, folder, command=SHOW):
             if name.startswith("node"):
                 words = [str(folder) if word == "/alive" else word for word in service["command"][3:]]
                 seen = {"GPUS_SEEN": " ".join(map(str, reserved(service)))}
-                containers.append(subprocess.Popen([sys.executable, *words], env=os.environ | seen))
+                containers.append(subprocess.Popen([python, *words], env=os.environ | seen))
         launcher = ContainerDevices(ExternalLauncher("", insecure=True), "", folder, lambda _: None)
         return shown_by_scripts(launcher, wanted, folder)
     finally:
@@ -99,8 +98,9 @@ def script_with_launch(gpus, folder, _):
     return [int(one.removeprefix("GPU-")) for one in shown]
 
 
-def script_with_compose(gpus, folder, _):
-    return [int(one.removeprefix("GPU-")) for one in in_containers(scripts(gpus=gpus), folder)]
+def script_with_compose(gpus, folder, request):
+    python = request.getfixturevalue("forked_python")  # only here, so that the other cases stay quick
+    return [int(one.removeprefix("GPU-")) for one in in_containers(python, scripts(gpus=gpus), folder)]
 
 
 def built_in_with_run(gpus, *_):
@@ -109,11 +109,11 @@ def built_in_with_run(gpus, *_):
     return list(place(wanted, found, SURVEY.model_copy(update={"num_gpus": 4})).gpus)
 
 
-def built_in_with_compose(gpus, folder, monkeypatch):
+def built_in_with_compose(gpus, folder, request):
     wanted = experiment(devices=4, resources={"gpus": gpus})
     node = services(wanted, folder)["node"]
     for name, value in node["environment"].items():
-        monkeypatch.setenv(name, value)
+        request.getfixturevalue("monkeypatch").setenv(name, value)
     return chosen_by_devices(wanted, reserved(node))
 
 
@@ -137,8 +137,8 @@ def built_in_with_torchrun(gpus, *_):
         built_in_with_torchrun,
     ],
 )
-def test_placement(gpus_of, gpus, expected, tmp_path, monkeypatch, capsys):
-    assert gpus_of(gpus, tmp_path, monkeypatch) == expected
+def test_placement(gpus_of, gpus, expected, tmp_path, request, capsys):
+    assert gpus_of(gpus, tmp_path, request) == expected
     if gpus_of.__name__.startswith("script"):
         devices = "1, 3" if gpus == [2, 3] else "3"
         assert f"hearsay: GPU 3, Test, 15.62 GiB free: devices {devices}\n" in capsys.readouterr().err
@@ -153,14 +153,14 @@ def test_kubernetes_chooses_for_each_pod():
         render_kubernetes(experiment(devices=4, resources={"gpus": [2, 3]}), SURVEY, Cluster("", ""), cores=1)
 
 
-def test_a_script_can_keep_all_gpus(tmp_path):
+def test_a_script_can_keep_all_gpus(forked_python, tmp_path):
     command = ("env", "-u", "CUDA_VISIBLE_DEVICES", *SHOW)
-    assert in_containers(scripts(gpus="all"), tmp_path, command) == ["all"] * 4
+    assert in_containers(forked_python, scripts(gpus="all"), tmp_path, command) == ["all"] * 4
 
 
-def test_too_few_places_are_refused_by_the_coordinator(tmp_path):
-    with pytest.raises(BadInput, match="the GPUs take 2 of 4 devices"):
-        in_containers(scripts(gpus=[2, 3], devices_per_gpu=1), tmp_path)
+def test_too_few_places_are_refused_by_the_coordinator(forked_python, tmp_path):
+    with pytest.raises(BadInput, match=r"resources\.devices_per_gpu"):
+        in_containers(forked_python, scripts(gpus=[2, 3], devices_per_gpu=1), tmp_path)
 
 
 @pytest.mark.parametrize(("rendered", "same", "other"), [([2, 3], [2, 3], [0, 1]), ("auto", "none", "all")])
