@@ -3,6 +3,7 @@
 HearsayError
  +-- BadInput      unusable user input: one line, exit code 2
  |    +-- SiteUnusable  no other run would help: a revoked invitation, a folder or a port
+ |    +-- QuotingInput  the message may quote data, so a site sends only its subject
  |    +-- PrivateInput  the message may quote data, so other hosts get another text
  |         +-- PolicyRefusal  a site policy forbids the experiment
  +-- CannotJoin    an invited site cannot take part in this run: one line, exit code 5
@@ -46,6 +47,14 @@ class PrivateInput(BadInput):
     def __init__(self, message: str, shared: str = "") -> None:
         super().__init__(message)
         self.shared = shared
+
+
+class QuotingInput(BadInput):
+    """Bad input whose message may quote data. A site sends only `subject`, and where the error arose."""
+
+    def __init__(self, message: str, subject: str = "") -> None:
+        super().__init__(message)
+        self.subject = subject
 
 
 class PolicyRefusal(PrivateInput):

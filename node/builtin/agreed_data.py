@@ -8,8 +8,7 @@ from node.learning.global_state.device_globals import separate_variables
 from node.learning.source import Share
 from node.learning.task import Task, overrides
 from node.lifecycle.connecting import Session
-from node.site.error_texts import without_text
-from node.site.few_rows import require_enough_rows, require_known_classes
+from node.site.few_rows import require_enough_rows, require_known_classes, require_second_site, unfit_scaling
 from node.site.privacy_limits import check_epsilon
 from node.site.statistics import (
     check_data,
@@ -28,7 +27,7 @@ from protocol.components.loader import short
 from protocol.data.private import agreed_schema
 from protocol.data.schema import DataSummary, Schema
 from protocol.data.stored import as_decoded, with_dictionary
-from protocol.errors import BadInput, PrivateInput
+from protocol.errors import BadInput, QuotingInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean
 from protocol.experiment.experiment import Experiment
@@ -60,8 +59,8 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     except BadInput as error:
         # Only the readers of tables and image folders have a second text without the data.
         is_quoted = experiment.data.is_users and experiment.data.kind not in ("table", "image_folder")
-        if is_quoted and session.place.is_site and session.coordinator:
-            raise PrivateInput(str(error), f"data.kind: {without_text(error)}") from error
+        if is_quoted and session.place.is_site:
+            raise QuotingInput(str(error), "the data cannot be used with these settings") from error
         raise
     site_folder = session.place.folder if session.place.is_site else None
     if site_folder and experiment.hides_statistics and data.summary.is_local:
@@ -70,6 +69,8 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     summary = data.summary
     if session.place.policy:
         check_data(session.place.policy, data)
+    if session.place.is_site and session.coordinator and before is None:
+        require_second_site(summary, experiment, session.gate.min_count)
     if summary.has_own_test and evaluates_mean(experiment):  # only a device knows this of a user's function
         raise BadInput(OWN_TEST_SETS)
     if session.place.policy and summary.is_local:  # a site that refuses sends no statistics
@@ -79,6 +80,8 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     _check_schema(session, data, schema)
     check_validation(experiment, task, schema)
     _warn_of_unknown_class_sizes(experiment, schema)
+    for line in unfit_scaling(summary, schema):
+        warn(line)
     share = as_attacked(data.share(schema), experiment, schema.labels, device)
     if share.validation and summary.is_local:
         without_validation = summary.model_copy(update={"num_train": len(share.train)})

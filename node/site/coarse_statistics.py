@@ -101,7 +101,9 @@ def _columns(summary: DataSummary, data: DeviceData, min_count: int) -> Iterator
             continue
         is_blurred = column.kind == "numbers" and needs_float64(*pooled([(1, moments)]))
         sums = _of_rows(moments, column.num_filled)
-        changes = {"total": column.num_filled * sums.mean, "squares": sums.squares}
+        # Only as float32 do the equal constants of several sites have a pooled deviation of exactly 0.
+        mean = float(np.float32(sums.mean)) if column.kind == "numbers" and not sums.squares else sums.mean
+        changes = {"total": column.num_filled * mean, "squares": sums.squares}
         yield column.model_copy(update=changes | {"unrounded": sums if is_blurred else None})
 
 

@@ -3,7 +3,7 @@
 import traceback
 
 from protocol.components.loader import origin_of
-from protocol.errors import BadInput, HearsayError, PrivateInput
+from protocol.errors import BadInput, HearsayError, PrivateInput, QuotingInput
 from protocol.host.custom_files import custom_files
 
 
@@ -13,14 +13,12 @@ def shared_text(error: BaseException) -> str:
         return error.shared
     chain = _chain(error)
     # A refusal often repeats the text of the error that has caused it.
-    quoted = chain if isinstance(error, BadInput) else chain[:1]
-    return without_text(error) if any(map(_may_quote_data, quoted)) else str(error)
-
-
-def without_text(error: BaseException) -> str:
-    """Return the type, file and line of an error, or of its cause if Hearsay has only passed that on."""
-    cause = next(filter(_may_quote_data, _chain(error)), error)
-    return f"{origin_of(cause)}; only the site's own output has its text"
+    quoting = list(filter(_may_quote_data, chain if isinstance(error, BadInput) else chain[:1]))
+    if not quoting:
+        return str(error)
+    subject = next((f"{one.subject}: " for one in chain if isinstance(one, QuotingInput)), "")
+    cause = next((one for one in quoting if not isinstance(one, QuotingInput)), chain[-1])
+    return f"{subject}{origin_of(cause)}; only the site's own output has its text"
 
 
 def _chain(error: BaseException) -> list[BaseException]:
@@ -34,4 +32,5 @@ def _chain(error: BaseException) -> list[BaseException]:
 def _may_quote_data(error: BaseException) -> bool:
     frames = traceback.extract_tb(error.__traceback__)
     is_raised_by_user = bool(frames) and frames[-1].filename in custom_files
-    return is_raised_by_user or isinstance(error, PrivateInput) or not isinstance(error, HearsayError)
+    is_marked = isinstance(error, PrivateInput | QuotingInput)
+    return is_raised_by_user or is_marked or not isinstance(error, HearsayError)

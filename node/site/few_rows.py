@@ -1,5 +1,7 @@
 """Keeps the categories, classes and means of few rows at a site."""
 
+from collections.abc import Iterator
+
 from node.site.coarse_statistics import with_coarse_statistics
 from node.workloads.data.datasets import DeviceData
 from protocol.data.columns import ColumnCounts
@@ -9,7 +11,7 @@ from protocol.data.spelling import listed, value_key
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.site_policy.policy import refusal
+from protocol.experiment.site_policy.policy import default_refusal, refusal
 
 
 def with_min_count(summary: DataSummary, data: DeviceData, min_count: int) -> DataSummary:
@@ -87,6 +89,34 @@ def require_enough_rows(summary: DataSummary, min_count: int) -> None:
     """Raise PolicyRefusal if the device's whole training set is too small; a base station has none."""
     if min_count > 1 and (summary.num_train or summary.labels.num_samples) < min_count:
         raise refusal("min_count", f"the site has fewer than {min_count} training rows")
+
+
+def require_second_site(summary: DataSummary, experiment: Experiment, min_count: int) -> None:
+    """Raise PolicyRefusal if no other site must confirm that the data of a function are common."""
+    is_common_function = is_custom(experiment.data.kind) and not summary.is_local
+    if min_count > 1 and is_common_function and experiment.can_start_with([0]):
+        raise default_refusal(
+            "no second site shows that the data are common to all; give the function the parameter `device`",
+            "for public data, join with a site policy that has min_count = 1",
+        )
+
+
+def unfit_scaling(summary: DataSummary, schema: Schema) -> Iterator[str]:
+    """Yield warnings of a site's values that the run clips, since the statistics have left them out."""
+    if not schema.max_deviations:
+        return
+    means = {one.name: one.moments.mean for one in summary.columns if one.num_filled}
+    far = [
+        one.name
+        for one in schema.columns
+        if one.limits and not one.limits[0] <= means.get(one.name, one.mean) <= one.limits[1]
+    ]
+    if far:
+        yield f"a site has values far outside the run's scaling, which are clipped: {listed(far)}"
+    if summary.pixels and schema.pixels:
+        scaled = {one.depth for one in schema.pixels.ranges}
+        if any(one.depth not in scaled for one in summary.pixels.ranges):
+            yield "no site has enough images to send their range, so pixels may be lost; set data.image_range"
 
 
 def require_known_classes(

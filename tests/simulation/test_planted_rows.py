@@ -191,6 +191,31 @@ def test_labels_without_a_scale_get_a_warning(hospitals):
     ]
 
 
+def test_a_constant_stays_constant_and_a_clipped_site_gets_a_warning(hospitals):
+    rng = np.random.default_rng(0)
+    tables = [
+        pd.DataFrame({"x": rng.normal(mean, mean / 100, size), "dose": 0.1, "y": rng.normal(size=size)})
+        for mean, size in [(50, 15), (1, 121)]
+    ]
+    for site, table in enumerate(tables):
+        table.to_csv(hospitals.homes[site] / f"site-{site}.csv", index=False)
+    fleet = hospitals.run(data={"label": "y", "ignore": []}, **REGRESSION)
+    _, dose = read_data(fleet.folder).encoding.columns
+    assert (dose.mean, dose.deviation) == (np.float32(0.1), 1)
+    assert "which are clipped: x" in fleet.output(COORDINATOR)
+
+
+@pytest.mark.filterwarnings("ignore:The given NumPy array is not writable")  # large simulated frames
+def test_images_without_a_range_get_a_warning(hospitals):
+    for site, home in enumerate(hospitals.homes):
+        for number in range(12):
+            file = home / f"images-{site}/{'ab'[number % 2]}/{number}.tiff"
+            file.parent.mkdir(parents=True, exist_ok=True)
+            Image.fromarray(np.random.default_rng(number).uniform(20, 40, (8, 8)).astype("f")).save(file)
+    fleet = hospitals.run(data={"kind": "image_folder", "file": "images-{device}", "label": "", "ignore": []})
+    assert "data.image_range" in fleet.output(COORDINATOR)
+
+
 LOADER = """\
 import numpy as np
 import torch
@@ -255,3 +280,6 @@ def test_sites_compare_the_data_of_a_common_function_before_statistics_leave(hos
     fleet = hospitals.run(data={"kind": "loader:data"}, **REGRESSION)
     assert "have different data" in fleet.output(COORDINATOR)
     assert fleet.messages(0, "data_read") == []
+    alone = hospitals.run("alone", data={"kind": "loader:data"}, runtime={"start_devices": 1}, **REGRESSION)
+    assert "no second site" in alone.output(0)
+    assert alone.messages(0, "data_read") == []

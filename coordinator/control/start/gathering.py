@@ -64,10 +64,12 @@ class Gathering:
             return messages + self._prepare(site, message, now_s)
         if member.state is State.REFUSED:  # sent before its refusal arrived
             return []
-        if isinstance(message, HeaderRead):  # its errors are those of the experiment itself
+        if isinstance(message, HeaderRead) and not self.data.agreed:  # its errors are the experiment's
             return self.reception.answer(member, message)
         try:
-            if isinstance(message, DataRead):
+            if isinstance(message, HeaderRead) and message.header.common_fingerprint:
+                self.data.check(member.device, message.header.common_fingerprint)
+            if not isinstance(message, Ready):
                 return self.reception.answer(member, message)
             self.data.check(member.device, message.fingerprint)
         except BadInput as error:

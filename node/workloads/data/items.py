@@ -27,7 +27,7 @@ from node.workloads.tables.collapse import spread
 from protocol.components.loader import locate_error
 from protocol.data.labels import LabelCounts, LabelKind, add_counts
 from protocol.data.schema import SampleForm
-from protocol.errors import BadInput
+from protocol.errors import BadInput, QuotingInput
 from protocol.host.progress import report_progress
 from protocol.partition import Indices
 
@@ -78,7 +78,10 @@ class ItemReader(Reader):
     def _collated(self, items: list[Item], rows: Indices) -> tuple[Inputs, Array]:
         if not self._collate and _has_tuple(items[0]) and self._are_parts_alike:
             items = [(list(sample), label) for sample, label in items]
-        x, y = collate(items, self._collate, self._where)
+        try:
+            x, y = collate(items, self._collate, self._where)
+        except BadInput as error:  # also amid training, since few items are read before it
+            raise QuotingInput(str(error), f"{self._where}: some samples make no batch") from error
         if not self._collate and isinstance(x, torch.Tensor):
             self._has_floats |= x.is_floating_point()
             x = x.float() if self._has_floats else x

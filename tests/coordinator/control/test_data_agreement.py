@@ -8,12 +8,13 @@ from pydantic import ValidationError
 
 from coordinator.control.roster import RunPhase
 from protocol.data.columns import ColumnCounts
+from protocol.data.header import Header
 from protocol.data.labels import LabelCounts
 from protocol.data.schema import DataSummary, SampleForm
 from protocol.errors import BadInput, FrameError
 from protocol.wire.messages.base import pack
 from protocol.wire.messages.from_coordinator import DataAgreed, Start, Stop
-from protocol.wire.messages.from_device import DATA_READ, DataRead, Hello, from_device
+from protocol.wire.messages.from_device import DATA_READ, DataRead, HeaderRead, Hello, from_device
 from protocol.wire.summary_pieces import in_pieces
 from tests.support.builders import make_ready
 from tests.support.rosters import roster, sent
@@ -82,6 +83,14 @@ def test_refusal_in_any_order(messages, error):
         it = joined()
         with pytest.raises(BadInput, match=error):
             [say(it, device, message) for device, message in order]
+
+
+def test_a_header_after_the_agreement_is_compared_before_statistics_are_sent():
+    it = joined()
+    say(it, 0, read("x", is_local=False))
+    assert len(say(it, 1, HeaderRead(header=Header(common_fingerprint="x")))) == 1
+    with pytest.raises(BadInput, match="different data"):
+        say(it, 2, HeaderRead(header=Header(common_fingerprint="y")))
 
 
 def test_resume_keeps_the_schema_and_refuses_other_data():
