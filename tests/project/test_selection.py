@@ -14,6 +14,7 @@ import pytest
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
 from tests.tools.durations import RECORD, file_of, read_record, recorded_name, update_record, wall_s_of_smoke
+from tests.tools.passed import hash_of
 from tests.tools.selection import changed_files, is_costly
 from tests.tools.shares import SHARES, TURN, share_of
 
@@ -144,6 +145,14 @@ def test_a_run_continues_with_what_has_not_passed(root, workers, fault):
     assert make(root, *arguments) == []
     other.write_text(other.read_text() + "\n")
     assert make(root, "test-files", "PASSED=passed") == ["b"]
+
+
+def test_a_test_is_repeated_if_a_test_file_that_it_imports_changes(root):
+    other = root / "tests/test_b.py"
+    other.write_text("from tests.test_a import time")
+    before = hash_of(other, root)
+    (root / FILE).write_text("time = 0")
+    assert hash_of(other, root) != before
 
 
 @needs_git

@@ -35,10 +35,9 @@ if [ -e "$containers_passed" ]; then
     run_stage install
 else
     install_and_start_containers
-    has_engine=$containers
-    [ -z "$has_engine" ] || try_stage computing
+    [ -z "$containers" ] || try_stage computing
     try_stage containers
-    if [ -n "$has_engine" ] && [[ ${results[-1]} = *passed ]]; then touch "$containers_passed"; fi
+    if [[ ${results[-1]} = *passed ]]; then touch "$containers_passed"; fi
 fi
 try_stage shares
 try_stage host-cuda

@@ -1,11 +1,11 @@
 """A pytest plugin with which an interrupted or failed run continues.
 
 `--passed FILE` omits the tests that the file lists, and adds each test that passes. The caller names a new
-file whenever the source changes. A line also has a hash of the test's own file, so that editing one test file
-repeats only its tests.
+file whenever the source changes. A line also has a hash of the test's file, with the test files that it
+imports, so that editing one of those repeats only its tests.
 """
 
-from functools import cache
+import re
 from hashlib import sha256
 from pathlib import Path
 
@@ -27,7 +27,10 @@ class Progress:
     """Workers deselect tests while they collect; the main process then writes the file."""
 
     def __init__(self, config: pytest.Config) -> None:
-        self.root = config.rootpath
+        # All at once, since a file may be edited between its collection and its first test.
+        root = config.rootpath
+        files = (*root.glob("test_*.py"), *root.glob("tests/**/test_*.py"))
+        self.hashes = {str(file.relative_to(root)): hash_of(file, root) for file in files}
         self.file = Path(config.option.passed).resolve()
         self.before = set(self.file.read_text().splitlines()) if self.file.exists() else set()
         self.writes = not hasattr(config, "workerinput")
@@ -57,9 +60,12 @@ class Progress:
             session.exitstatus = pytest.ExitCode.OK
 
     def line_of(self, node_id: str) -> str:
-        return f"{hash_of(self.root / file_of(node_id))} {recorded_name(node_id)}"
+        return f"{self.hashes[file_of(node_id)]} {recorded_name(node_id)}"
 
 
-@cache
-def hash_of(file: Path) -> str:
-    return sha256(file.read_bytes()).hexdigest()[:12]
+def hash_of(file: Path, root: Path) -> str:
+    text = file.read_text()
+    modules = re.findall(r"^from (tests[\w.]*\.test_\w+) import", text, re.MULTILINE)
+    imported = (root / f"{module.replace('.', '/')}.py" for module in modules)
+    text += "".join(hash_of(one, root) for one in imported if one != file and one.exists())
+    return sha256(text.encode()).hexdigest()[:12]

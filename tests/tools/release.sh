@@ -121,7 +121,6 @@ for part in "${names[@]}"; do
     begin_stage "$part"
     stamp=$progress/$part  # of a part without pytest, which notes each test
     skipped_before=$(count_skipped)
-    result=passed
     if [ -e "$stamp" ]; then
         result='passed earlier'
     elif ! "part_${part%-*}" "${part#*-}"; then

@@ -14,6 +14,7 @@ cpu_s() {
 begin_stage() {
     printf '\n== %s (%s)\n' "$1" "$(date +%T)"
     current=$1
+    result=passed
     began_wall_s=$SECONDS
     began_cpu_s=$(cpu_s)
 }
@@ -29,7 +30,7 @@ end_stage() {
 run_stage() {
     begin_stage "$1"
     "stage_${1//-/_}"
-    end_stage passed
+    end_stage "$result"
 }
 
 finish() {
@@ -120,7 +121,7 @@ files_with() {
 
 stage_containers() {
     if [ -z "$containers" ]; then
-        echo "left out: there is no box at $box, and docker finds no engine on this host"
+        result="left out: there is no box at $box, and docker finds no engine on this host"
         return
     fi
     local code=0
@@ -140,7 +141,7 @@ stage_host_cuda() {
 try_stage() {
     begin_stage "$1"
     if "stage_${1//-/_}"; then
-        end_stage passed
+        end_stage "$result"
     else
         end_stage failed
         has_failed=1
