@@ -173,7 +173,9 @@ class Share:
     label_deviations: tuple[float, ...] = ()
     """The unit of each output's error in the loss of a regression; empty if labels are not scaled."""
     max_deviations: float = 0
-    """If positive, the error in that unit beyond which the loss grows only linearly."""
+    """If positive, the error in that unit beyond which the loss grows only logarithmically."""
+    label_centres: tuple[float, ...] = ()
+    """The mean of each output in the run; empty if labels are not scaled."""
     validation: SampleSource | None = None
     """None if the device holds out no validation samples."""
     validation_groups: Indices | None = None

@@ -40,7 +40,7 @@ def with_min_count(summary: DataSummary, data: DeviceData, min_count: int) -> Da
         withheld.append("the labels")
     notes = summary.notes
     if withheld:
-        notes += (f"values of fewer than {min_count} rows stay at their site: {listed(withheld)}",)
+        notes += (f"values that too few rows decide stay at their site: {listed(withheld)}",)
     if experiment.data.kind != "table" and summary.warnings:  # only those of tables never quote a row
         summary = summary.model_copy(update={"warnings": ()})
         notes += ("a site has warnings about its data, which only its own output shows",)

@@ -131,7 +131,7 @@ class PersonalModels:
             return {}
         scaling = dict(inputs) if experiment.data.standardise else {}
         if experiment.scales_labels and self._schema.label_scaling:
-            scaling |= output_scaling(self._share.train, label_scaling(experiment, self._schema))
+            scaling |= output_scaling(self._share, label_scaling(experiment, self._schema))
         return scaling
 
     def _verdict(

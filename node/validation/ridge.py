@@ -8,8 +8,8 @@ from torch.nn.functional import one_hot
 
 from node.learning.inputs import Inputs
 from node.learning.model.own_scaling import OwnScaling, scale_inputs
-from node.learning.scoring import read_labels
 from node.learning.source import SampleSource, Share
+from node.validation.site_scaling import fitted_labels
 from protocol.data.labels import IGNORED
 from protocol.data.schema import SampleForm
 from protocol.experiment.sections.learning import TaskSection
@@ -41,7 +41,7 @@ def ridge_predictions(
         return scale_inputs(x.reshape(-1, num_features).cpu(), scaling).double()
 
     sources = [one for one in (share.train, share.validation) if one]
-    labels = torch.cat([read_labels(one, task.kind) for one in sources])
+    labels = torch.cat([fitted_labels(share, one, task.kind) for one in sources])
     is_used = _subsample(len(labels), num_features)
     if task.kind == "classification":
         is_used &= labels[:, 0] != IGNORED

@@ -14,6 +14,7 @@ from node.learning.inputs import forward
 from node.learning.model.modes import evaluating
 from node.learning.scoring import STANDARD_ERRORS, Scorer, is_clearly_positive, predict_labels, read_labels
 from node.learning.source import SampleSource, Share
+from node.validation.site_scaling import fitted_labels
 from protocol.data.class_weights import balancing_offsets
 from protocol.data.labels import IGNORED
 from protocol.experiment.sections.learning import TaskSection
@@ -89,7 +90,7 @@ class VerdictScores:
 
     @cached_property
     def _train_labels(self) -> torch.Tensor:
-        return read_labels(self._share.train, self._task.kind)
+        return fitted_labels(self._share, self._share.train, self._task.kind)
 
     def own_offsets(self) -> tuple[float, ...]:
         """Return the decision offsets for a model that has learned this device's class frequencies."""

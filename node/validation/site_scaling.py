@@ -6,7 +6,7 @@ import torch
 
 from node.learning.model.own_scaling import INPUTS, OUTPUTS, OwnScaling, numeric_features
 from node.learning.scoring import read_labels
-from node.learning.source import SampleSource
+from node.learning.source import SampleSource, Share
 from protocol.data.columns import Column
 from protocol.host.progress import report_progress
 
@@ -48,9 +48,19 @@ def _of_column(values: torch.Tensor, fill: torch.Tensor) -> tuple[float, float, 
     return centre, scale or 1.0, centre
 
 
-def output_scaling(samples: SampleSource, of_run: Sequence[tuple[float, float]]) -> OwnScaling:
+def fitted_labels(share: Share, samples: SampleSource, kind: str) -> torch.Tensor:
+    """Return the labels for fitting a baseline. Its score leaves a site, so extreme ones are clipped."""
+    labels = read_labels(samples, kind)
+    if not (share.max_deviations and share.label_centres):
+        return labels
+    centres = labels.new_tensor(share.label_centres)
+    reach = share.max_deviations * labels.new_tensor(share.label_deviations)
+    return labels.clamp(centres - reach, centres + reach)
+
+
+def output_scaling(share: Share, of_run: Sequence[tuple[float, float]]) -> OwnScaling:
     """Return what maps the centre and the scale of each output of a regression to those of some labels."""
-    labels = read_labels(samples, "regression")
+    labels = fitted_labels(share, share.train, "regression")
     found = []
     for values, (run_centre, run_scale) in zip(labels.T, of_run, strict=True):
         centre, scale = _moments(values)

@@ -33,7 +33,7 @@ LARGE_INTEGERS = "the samples are large integers that reach the model unscaled, 
 IDENTICAL_SITES = "each device loads its own data, but all data sets are identical"
 NUM_SHOWN = 8
 """Classes that a note names."""
-LEAST_REACH = 20
+LEAST_REACH = 10
 """The least `Schema.max_deviations`. Clamping shrinks the deviation of a small site to a fraction."""
 
 
@@ -133,7 +133,7 @@ class Schema(Record):
     integer_scaling: tuple[float, float] | None = None
     """Mean and deviation, if an integer x of a sample becomes the float (x - mean) / deviation."""
     max_deviations: Annotated[FiniteFloat, Field(ge=0)] = 0
-    """If positive, scaled inputs are clipped here, and the loss of a larger scaled error grows linearly."""
+    """If positive, scaled inputs are clipped here. Labels count fully up to twice this error."""
     encoder: EncoderUse | None = None
     """None unless an encoder makes some of the columns."""
     dictionary: Dictionary | None = None
@@ -169,8 +169,8 @@ def agree(
         agree_on_columns([one.columns for one in summaries], data, devices) if first.columns else ((), [], [])
     )
     num_train = sum(one.num_train for one in summaries)
-    # With exact statistics, no row lies further than sqrt(num_train) deviations from the mean.
-    max_deviations = max(LEAST_REACH, sqrt(num_train)) if any(one.is_clamped for one in summaries) else 0
+    # A row at this distance adds a quarter to the variance of all, so it cannot decide a fit.
+    max_deviations = max(LEAST_REACH, sqrt(num_train) / 2) if any(one.is_clamped for one in summaries) else 0
     if max_deviations and data.standardise:
         columns = tuple(with_limits(column, max_deviations) for column in columns)
     labels, of_labels = _agree_on_labels(summaries, data, devices)

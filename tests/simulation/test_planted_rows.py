@@ -168,7 +168,18 @@ def test_an_extreme_row_does_not_ruin_training(hospitals, column):
     *tables, new = (pd.DataFrame({"x": one, "y": 1000 * one}) for one in x)
     tables[0].loc[7, column] = 4e12
     errors = train(hospitals, tables).predict(new[["x"]]) - new["y"]
-    assert errors.abs().mean() < 0.3 * new["y"].std()
+    assert errors.abs().mean() < 0.2 * new["y"].std()
+
+
+def test_a_verdict_does_not_depend_on_the_size_of_an_extreme_label(hospitals):
+    def baselines(name, extreme):
+        for site, home in enumerate(hospitals.homes):
+            write_table(home, site, np.random.default_rng(site), 100, [extreme] * (site == 0), column="y")
+        fleet = hospitals.run(name, **TABLE, **REGRESSION, validation={"fraction": 0.1, "verdict": True})
+        [report] = [one for one in fleet.messages(0, "done") if one.get("verdict")]
+        return [report["verdict"]["scores"]["rmse"][name] for name in ("constant", "ridge", "alone")]
+
+    assert baselines("first", 4e9) == pytest.approx(baselines("second", 9e12), rel=0.01)
 
 
 def test_rare_ones_and_large_labels_are_learned(hospitals):

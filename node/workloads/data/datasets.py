@@ -16,6 +16,7 @@ import torch
 from node.host.array_cache import cached_text
 from node.host.turns import current_turn, once
 from node.learning.inputs import Inputs
+from node.learning.model.label_scaling import label_scaling
 from node.learning.source import ClientSamples, InMemory, OnDemand, Owners, SampleSource, Share
 from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
 from node.workloads.data.image_reader import ImageUse, decoded, with_pixel_encoding
@@ -122,7 +123,8 @@ class DeviceData:
             mine = mine[parts[max(self.device, training.start)]]
         weighted = experiment.training.device_weights == "samples" and experiment.aggregation.kind != "none"
         is_held_out = self._held_out_for_validation(mine, parts, warnings.append)
-        scaling = schema.label_scaling if experiment.scales_labels else ()
+        is_scaled = experiment.scales_labels and schema.label_scaling
+        scaling = label_scaling(experiment, schema) if is_scaled else []
         validation_groups = test_groups = None
         if experiment.has_verdict:
             own_test = test_rows[owners.rows[self.device]] if owners else test_rows
@@ -140,7 +142,8 @@ class DeviceData:
             else class_weights(experiment, schema),
             decision_offsets=decision_offsets(experiment, schema),
             label_deviations=tuple(deviation for _, deviation in scaling),
-            max_deviations=schema.max_deviations,
+            max_deviations=2 * schema.max_deviations,
+            label_centres=tuple(centre for centre, _ in scaling),
             validation=self._source(samples, mine[is_held_out], schema) if is_held_out.any() else None,
             validation_groups=validation_groups,
             test_groups=test_groups,

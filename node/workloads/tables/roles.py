@@ -417,7 +417,7 @@ class Reader:
         if self.data.standardise:
             if squeezed := [one.name for one in numbers if is_squeezed(one.array)]:
                 yield (
-                    f"a few extreme values make the others almost constant after standardising in: "
+                    f"a few values are so extreme that they spoil the scaling, or are clipped, in: "
                     f"{listed(squeezed)}; if they stand for missing cells, name them in data.missing"
                 )
         elif merged := [one.name for one in numbers if merged_by_float32(one.array)]:

@@ -66,7 +66,7 @@ def test_column_of_an_earlier_release_rounds_as_in_its_training(file):
     ("cells", "standardise", "warning"),
     [
         (FRAME.carrier_hz, False, "equal in float32 in: a"),
-        ([0, *FRAME.carrier_hz], True, "almost constant after standardising in: a"),
+        ([0, *FRAME.carrier_hz], True, "or are clipped, in: a"),
         ([10**18 + int(k) ** 2 % 17 for k in range(40)], True, "15 digits of float64 in: a"),
         ([0.3, 0.1 + 0.2], False, ""),
         ([0] * 39 + [1e9], True, ""),
