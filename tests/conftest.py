@@ -10,7 +10,6 @@ from contextlib import suppress
 from functools import cache, partial
 from importlib import import_module
 from itertools import count
-from multiprocessing import forkserver
 from pathlib import Path
 
 # Workers share the cores. Threads of torch that wait for each other would spin, and take minutes for seconds.
@@ -29,7 +28,7 @@ from tests.support import ROOT
 from tests.support.build_once import build_once
 from tests.support.forked_python import write_program
 from tests.support.hold import VARIABLE, Hold
-from tests.support.preloaded import DEVICE_LIBRARIES, Commands
+from tests.support.preloaded import Commands
 from tests.support.runs import (
     NUM_PARAMETERS,
     PARAMETERS_NORM_SQ,
@@ -107,18 +106,6 @@ def state_home(tmp_path_factory):
     """Let coordinators keep their state in a temporary folder, where killed ones leave it."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
-        yield
-
-
-@pytest.fixture(scope="session", autouse=True)
-def preloaded_libraries():
-    """Let this process's fork server import the libraries of all tests, not only those of its first run.
-
-    Otherwise each device of a later run would import them again.
-    """
-    usual = forkserver.set_forkserver_preload
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(forkserver, "set_forkserver_preload", lambda names: usual([*names, *DEVICE_LIBRARIES]))
         yield
 
 

@@ -67,8 +67,6 @@ PRELOAD = (
     "node.workloads.tables.formats",
     "node.workloads.tables.roles",
 )
-DEVICE_LIBRARIES = ("torch._dynamo", "pandas", "scipy.signal", "sklearn.linear_model")
-"""Slow imports of the devices that have custom components, tables, privacy or a verdict."""
 WARM_UP = "from coordinator.launch.fork_server import warm_up; warm_up()"
 """Forks the server of devices while the process still has a single thread."""
 HEARSAY = "from coordinator.__main__ import main; main()"
