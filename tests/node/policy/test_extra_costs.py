@@ -9,6 +9,7 @@ from coordinator.results.summary.summary import summarise
 from hearsay import Decision
 from protocol.errors import BadInput
 from protocol.wire.frame import Kind
+from tests.support.covering import every_pair
 from tests.support.policies import POLICIES
 from tests.support.reach import events_of
 from tests.support.rehearsal import rehearse, with_settings
@@ -17,6 +18,9 @@ FIXED = f"policy.kind={POLICIES}:fixed"
 SERVER = ["aggregation.kind=server", "aggregation.server_trains=false"]
 BATTERY = ["budget.joules=100", "budget.harvest_joules=0"]
 PAPER = ["radio.profile=paper", "radio.snr_db=10", "radio.fading=none"]
+RADIOS = {"paper": PAPER, "ideal": ["radio.kind=ideal"], "digital": ["radio.snr_db=20"]}
+DELAYED_SLOTS = ("digital", False, True)
+"""The only case that depends on `delay_s` of a gossip decision: radio, has_server and has_battery."""
 TRAINING_S = 2 * 32 * 2e6 / 1e9
 
 
@@ -24,10 +28,15 @@ def by_own_loss(state):
     return Decision(extra_j=np.nan_to_num(state.loss))
 
 
-@pytest.mark.parametrize("radio", [PAPER, ["radio.kind=ideal"], ["radio.snr_db=20"]], ids=str)
-@pytest.mark.parametrize("scheme", [[], BATTERY, SERVER, [*SERVER, *BATTERY]], ids=str)
-def test_they_add_to_the_length_and_the_energy_of_each_round(scheme, radio, tmp_path):
-    settings = [*scheme, *radio, FIXED, "device.idle_power_w=0.01"]
+@every_pair(DELAYED_SLOTS, radio=RADIOS, has_server=[False, True], has_battery=[False, True])
+def test_they_add_to_the_length_and_the_energy_of_each_round(radio, has_server, has_battery, tmp_path):
+    settings = [
+        *SERVER * has_server,
+        *BATTERY * has_battery,
+        *RADIOS[radio],
+        FIXED,
+        "device.idle_power_w=0.01",
+    ]
     plain = rehearse(with_settings(*settings))
     experiment = with_settings(*settings, "policy.extra_s=[0, 2, 2, 2]", "policy.extra_j=[4, 3, 0, 1]")
     run = rehearse(experiment)
