@@ -389,8 +389,8 @@ def origin_of(error: BaseException) -> str:
     """Return the type of an error and its last line in a user's code or script, without its message."""
     frames = traceback.extract_tb(error.__traceback__)
     script = getattr(sys.modules["__main__"], "__file__", None)
-    frames = [one for one in frames if one.filename in (*custom_files, script)] or frames
-    where = f" in {Path(frames[-1].filename).name}, line {frames[-1].lineno}" if frames else ""
+    known = [one for one in frames if one.filename in (*custom_files, script)] or frames
+    where = f" in {Path(known[-1].filename).name}, line {known[-1].lineno}" if known else ""
     return type(error).__name__ + where
 
 
