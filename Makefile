@@ -104,7 +104,7 @@ test-versions: $(ENVS)/conda/bin/uv $(ENVS)/lowest/bin/uv
 check: $(VENV)/dev.installed
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	$(BIN)/mypy
+	$(BIN)/mypy --num-workers auto
 	$(BIN)/lint-imports
 	$(BIN)/hadolint docker/Dockerfile
 	DENO_NO_UPDATE_CHECK=1 $(BIN)/deno fmt --check
