@@ -36,12 +36,15 @@ def test_data_files_arrive_without_code_and_replace_nothing(tmp_path):
     assert found == {"tokenizer.json", "templates/tools.jinja", "of the model"}
 
 
-def test_tokenizer_that_cannot_be_saved_costs_only_a_warning():
+def test_tokenizer_that_cannot_be_saved_costs_only_a_warning(capsys):
     def save(_):
         raise TypeError("a custom normaliser")
 
     assert pack_processor(SimpleNamespace(save_pretrained=save)) == {}
-    assert "not stored with the model (a custom normaliser)" in take_warnings()[-1]
+    assert "a custom normaliser" in capsys.readouterr().err
+    reported = take_warnings()[-1]
+    assert "tokenizer" in reported
+    assert "normaliser" not in reported  # a warning leaves a site
 
 
 @pytest.mark.parametrize(
