@@ -172,10 +172,8 @@ class Share:
     """What is added to the logit of each class before one is predicted; empty for nothing."""
     label_deviations: tuple[float, ...] = ()
     """The unit of each output's error in the loss of a regression; empty if labels are not scaled."""
-    max_deviations: float = 0
-    """If positive, the error in that unit beyond which the loss grows only logarithmically."""
-    label_centres: tuple[float, ...] = ()
-    """The mean of each output in the run; empty if labels are not scaled."""
+    label_range: tuple[tuple[float, float], ...] = ()
+    """The centre and the radius of each output's usual labels; empty unless sites clamp their statistics."""
     validation: SampleSource | None = None
     """None if the device holds out no validation samples."""
     validation_groups: Indices | None = None

@@ -51,11 +51,10 @@ def _of_column(values: torch.Tensor, fill: torch.Tensor) -> tuple[float, float, 
 def fitted_labels(share: Share, samples: SampleSource, kind: str) -> torch.Tensor:
     """Return the labels for fitting a baseline. Its score leaves a site, so extreme ones are clipped."""
     labels = read_labels(samples, kind)
-    if not (share.max_deviations and share.label_centres):
+    if not share.label_range:
         return labels
-    centres = labels.new_tensor(share.label_centres)
-    reach = share.max_deviations * labels.new_tensor(share.label_deviations)
-    return labels.clamp(centres - reach, centres + reach)
+    centres, radii = labels.new_tensor(share.label_range).T
+    return labels.clamp(centres - radii, centres + radii)
 
 
 def output_scaling(share: Share, of_run: Sequence[tuple[float, float]]) -> OwnScaling:

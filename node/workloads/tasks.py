@@ -83,7 +83,7 @@ def introduce(task: Task, model: nn.Module, share: Share) -> None:
         task.reports_r2 = share.validation is not None or bool(share.label_deviations)
         if share.label_deviations:
             task.deviations = torch.tensor(share.label_deviations).to(next(model.parameters()).device)
-            task.max_deviations = share.max_deviations
+            task.usual_range = task.deviations.new_tensor(share.label_range).T if share.label_range else None
 
 
 def score_of(task: Task) -> Score:

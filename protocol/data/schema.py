@@ -133,7 +133,7 @@ class Schema(Record):
     integer_scaling: tuple[float, float] | None = None
     """Mean and deviation, if an integer x of a sample becomes the float (x - mean) / deviation."""
     max_deviations: Annotated[FiniteFloat, Field(ge=0)] = 0
-    """If positive, scaled inputs are clipped here. Labels count fully up to twice this error."""
+    """If positive, scaled inputs are clipped here. Labels count fully up to twice as far out."""
     encoder: EncoderUse | None = None
     """None unless an encoder makes some of the columns."""
     dictionary: Dictionary | None = None

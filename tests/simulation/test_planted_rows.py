@@ -171,13 +171,15 @@ def test_an_extreme_row_does_not_ruin_training(hospitals, column):
     assert errors.abs().mean() < 0.2 * new["y"].std()
 
 
-def test_a_verdict_does_not_depend_on_the_size_of_an_extreme_label(hospitals):
+def test_losses_and_a_verdict_do_not_depend_on_the_size_of_an_extreme_label(hospitals):
     def baselines(name, extreme):
         for site, home in enumerate(hospitals.homes):
             write_table(home, site, np.random.default_rng(site), 100, [extreme] * (site == 0), column="y")
         fleet = hospitals.run(name, **TABLE, **REGRESSION, validation={"fraction": 0.1, "verdict": True})
         [report] = [one for one in fleet.messages(0, "done") if one.get("verdict")]
-        return [report["verdict"]["scores"]["rmse"][name] for name in ("constant", "ridge", "alone")]
+        losses = [one["loss"] for one in fleet.messages(0, "report")]
+        assert max(losses) > 2  # the label was drawn
+        return losses + [report["verdict"]["scores"]["rmse"][name] for name in ("constant", "ridge", "alone")]
 
     assert baselines("first", 4e9) == pytest.approx(baselines("second", 9e12), rel=0.01)
 

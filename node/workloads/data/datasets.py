@@ -125,6 +125,7 @@ class DeviceData:
         is_held_out = self._held_out_for_validation(mine, parts, warnings.append)
         is_scaled = experiment.scales_labels and schema.label_scaling
         scaling = label_scaling(experiment, schema) if is_scaled else []
+        radius = 2 * schema.max_deviations
         validation_groups = test_groups = None
         if experiment.has_verdict:
             own_test = test_rows[owners.rows[self.device]] if owners else test_rows
@@ -142,8 +143,7 @@ class DeviceData:
             else class_weights(experiment, schema),
             decision_offsets=decision_offsets(experiment, schema),
             label_deviations=tuple(deviation for _, deviation in scaling),
-            max_deviations=2 * schema.max_deviations,
-            label_centres=tuple(centre for centre, _ in scaling),
+            label_range=tuple((centre, radius * scale) for centre, scale in scaling if radius),
             validation=self._source(samples, mine[is_held_out], schema) if is_held_out.any() else None,
             validation_groups=validation_groups,
             test_groups=test_groups,
