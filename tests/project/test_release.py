@@ -36,7 +36,7 @@ def test_expected_failure():
 
 def write_tests(folder, markers):
     """Write a project with one skipped test for each marker, which gives the marker as its reason."""
-    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n " + "\n ".join(markers))
+    (folder / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\nmarkers =\n " + "\n ".join(markers))
     tests = [f"@pytest.mark.{name}\ndef test_{name}(): pytest.skip('no {name}')" for name in markers]
     (folder / "test_marked.py").write_text("\n".join(["import pytest", *tests]))
 

@@ -15,7 +15,7 @@ names=(engines images tests-{1..7} versions simulate chaos-{1..4})
 
 bin=$PWD/.venv/extras/bin
 progress=$(progress_folder)
-options=(-p tests.tools.passed --passed="$progress/release" -p tests.tools.durations --measure="${TEST_DURATIONS:-}" -rfEs --durations 10)
+options=(-p tests.tools.durations --measure="${TEST_DURATIONS:-}" -p tests.tools.passed --passed="$progress/release" -rfEs --durations 10)
 pytest=("$bin/python" -m pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest "${options[@]}")
 skips=()
 code=0

@@ -106,7 +106,7 @@ install_and_start_containers() {
             done
             flock Makefile true
             exec "$PWD/.venv/bin/pytest" -p tests.tools.skips -m "docker and not release" --durations 10 "$@"' \
-            - -p tests.tools.passed --passed="$PASSED" -p tests.tools.durations --measure="${TEST_DURATIONS:-}" "${files[@]}" \
+            - -p tests.tools.durations --measure="${TEST_DURATIONS:-}" -p tests.tools.passed --passed="$PASSED" "${files[@]}" \
             >"$container_log" 2>&1 &
         containers=$!
     fi
