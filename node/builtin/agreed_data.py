@@ -62,6 +62,9 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
         if is_quoted and session.place.is_site:
             raise QuotingInput(str(error), "the data cannot be used with these settings") from error
         raise
+    if is_custom(experiment.data.kind) and not data.summary.is_local:
+        # Before any wait: in a worker, only this device may have the variables that the function has set.
+        separate_variables("opened", experiment)
     site_folder = session.place.folder if session.place.is_site else None
     if site_folder and experiment.hides_statistics and data.summary.is_local:
         keyed = keyed_fingerprint(data.summary.fingerprint, site_folder)

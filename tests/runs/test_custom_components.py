@@ -319,6 +319,18 @@ def test_device_opens_data_once_and_keeps_its_share(shell, tmp_path, data, model
 
 
 @pytest.mark.processes
+def test_all_devices_of_a_worker_see_what_the_data_function_has_set(shell, tmp_path):
+    (tmp_path / "watched.py").write_text(WATCHED)
+    (tmp_path / "e.toml").write_text(
+        f'devices = 12\nrounds = 1\ndata.kind = "watched:data"\nmodel.kind = "watched:Model"\n'
+        f'model.log = "{tmp_path}/held.txt"\nresources.devices_per_process = 4\n'
+    )
+    code, _, stderr = shell("run", tmp_path / "e.toml", "--no-figure", "--out", tmp_path / "run")
+    assert code == 0, stderr
+    assert "[]" not in (tmp_path / "held.txt").read_text()
+
+
+@pytest.mark.processes
 def test_error_in_a_round(shell, study, tmp_path):
     overrides = ("--set", "task.kind=lab:Failing", "--set", "data.labels=numbers")
     code, stdout, stderr = shell("run", study, *overrides, "--no-figure", "--out", tmp_path / "run")
