@@ -75,14 +75,17 @@ def test_the_result_has_the_bits_of_a_run_with_a_coordinator(commands, hearsay, 
     with Peers.on_loopback(commands, tmp_path, 3) as peers:
         file = write_sites(peers.coordinator.folder).rename(peers.coordinator.folder / "experiment.toml")
         peers.release()
-        run = hearsay(file, *chosen, options=("--no-invitations", "--no-figure"))
         peers.invite(*settings(*chosen))
         for device, site in enumerate(peers.sites):
             shutil.copy(file.with_name(f"site-{device}.csv"), site.folder)
             peers.join(device)
         for site in peers.sites:
             site.finish()
-        assert run.finish()[0] == 0
+        # Unlike sites, a local run would scale by exact statistics.
+        schema = f"data.schema_from={peers.sites[0].folder / 'model/data.json'}"
+        run = hearsay(file, *chosen, schema, options=("--no-invitations", "--no-figure"))
+        ended = run.finish()
+        assert ended[0] == 0, ended
         for device in range(3):
             expected = load_file(run.out / f"device-{device}.safetensors")
             torch.testing.assert_close(model_of(peers, device), expected, rtol=0, atol=0)
