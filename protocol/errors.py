@@ -50,7 +50,10 @@ class PrivateInput(BadInput):
 
 
 class QuotingInput(BadInput):
-    """Bad input whose message may quote data. A site sends only `subject`, and where the error arose."""
+    """Bad input whose message may quote a row of the data.
+
+    A site sends the coordinator only `subject`, a description without data, and the error's file and line.
+    """
 
     def __init__(self, message: str, subject: str = "") -> None:
         super().__init__(message)

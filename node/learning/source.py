@@ -173,7 +173,10 @@ class Share:
     label_deviations: tuple[float, ...] = ()
     """The unit of each output's error in the loss of a regression; empty if labels are not scaled."""
     label_range: tuple[tuple[float, float], ...] = ()
-    """The centre and the radius of each output's usual labels; empty unless sites clamp their statistics."""
+    """For each regression output, the mean label and the distance from it beyond which one is an outlier.
+
+    Empty unless sites clamp their statistics.
+    """
     validation: SampleSource | None = None
     """None if the device holds out no validation samples."""
     validation_groups: Indices | None = None

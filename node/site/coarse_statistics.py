@@ -108,7 +108,10 @@ def _columns(summary: DataSummary, data: DeviceData, min_count: int) -> Iterator
 
 
 def _pixels(counts: PixelCounts, data: DeviceData, min_count: int) -> PixelCounts:
-    """Widen the clamped range of each high depth to that of a usual number of bits, or to round numbers."""
+    """Return the pixel ranges that may leave a site.
+
+    The clamped range of images with over 8 bits is widened to a standard bit depth, or to round numbers.
+    """
     ranges = [one for one in counts.ranges if one.depth == "8-bit"]
     reader = data.found.samples.raw if isinstance(data.found.samples, EncodedReader) else data.found.samples
     if len(ranges) == len(counts.ranges):

@@ -22,7 +22,7 @@ def shared_text(error: BaseException) -> str:
 
 
 def _chain(error: BaseException) -> list[BaseException]:
-    """Return an error, and those during whose handling it was raised."""
+    """Return an exception, followed by the chain of exceptions that caused it."""
     chain = [error]
     while (earlier := chain[-1].__cause__ or chain[-1].__context__) and earlier not in chain:
         chain.append(earlier)

@@ -386,7 +386,7 @@ def locate_error(error: BaseException) -> str:
 
 
 def origin_of(error: BaseException) -> str:
-    """Return the type of an error and its last line in a user's code or script, without its message."""
+    """Return an exception's type, file and line, without its message; frames of user code are preferred."""
     frames = traceback.extract_tb(error.__traceback__)
     script = getattr(sys.modules["__main__"], "__file__", None)
     known = [one for one in frames if one.filename in (*custom_files, script)] or frames

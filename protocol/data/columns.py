@@ -307,7 +307,10 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
 
 
 def _without_scale(counts: Sequence[ColumnCounts], data: Data) -> Column:
-    """Return a column of unknown scale. Rare numbers keep a feature, in which a flag can still be learned."""
+    """Return the encoding of a column for which no site has sent a standard deviation.
+
+    Withheld numbers are clipped to [-1, 1] instead of dropped, so that a rare 0/1 flag can be learned.
+    """
     name = counts[0].name
     if not any(one.is_rare for one in counts):
         return Column(name=name, kind="unused")

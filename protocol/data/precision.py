@@ -23,7 +23,7 @@ class Moments(Record):
     squares: Annotated[FiniteFloat, Field(ge=0)]
     """Sum of squared distances from the mean."""
     is_withheld: bool = False
-    """Whether a site keeps the true values, since they would describe too few rows."""
+    """Whether these are placeholders, because the true mean and variance describe too few rows to send."""
 
 
 WITHHELD = Moments(mean=0, squares=0, is_withheld=True)

@@ -324,7 +324,7 @@ def _label_scaling(summaries: Sequence[DataSummary]) -> tuple[tuple[tuple[float,
 
 
 def _unscaled_warnings(subject: str, parts: Sequence[tuple[int, Moments]]) -> list[str]:
-    """Return a warning if the only sites whose numbers vary have withheld their statistics."""
+    """Return a warning if labels or samples stay unscaled because sites have withheld their deviation."""
     if pooled(parts)[1] or not any(moments.is_withheld for _, moments in parts):
         return []
     return [

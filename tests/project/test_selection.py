@@ -134,6 +134,7 @@ def test_stored_releases_belong_to_every_share():
     ("workers", "fault"), [(1, "assert False"), (0, "raise KeyboardInterrupt"), (0, "pytest.skip()")]
 )
 def test_a_run_continues_with_what_has_not_passed(root, workers, fault):
+    """A failed, an interrupted and a skipped test of the generated project must each run again."""
     other = root / "tests/test_b.py"
     other.write_text(f"import os, pytest\ndef test_b():\n    if os.path.exists('fault'):\n        {fault}")
     (root / "fault").touch()

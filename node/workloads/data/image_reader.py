@@ -105,7 +105,7 @@ class ImageReader(ItemReader):
             return add_pixel_counts(self._counts(range(len(self))))
 
     def probed_ranges(self) -> list[PixelRange]:
-        """Return the range of each of some images from all over the data set."""
+        """Return the lowest and highest pixel value of each image in an evenly spaced sample."""
         with seeded(0):
             return [one for counts in self._counts(probed_rows(len(self))) for one in counts.ranges]
 

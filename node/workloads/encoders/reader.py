@@ -72,7 +72,7 @@ class EncodedReader(Reader):
         return *others, *count_vectors(self._vectors, self.use, rows)
 
     def column_values(self) -> Sequence[Values]:
-        """Return the other columns, and then those of the vectors."""
+        """Return the table's columns that bypass the encoder, and then one column per encoded feature."""
         others = self._rest.values if self._rest else ()
         return *others, *vector_values(self._vectors).values()
 
