@@ -23,7 +23,8 @@ type Floats = npt.NDArray[np.float64]
 
 def with_coarse_statistics(summary: DataSummary, data: DeviceData, min_count: int) -> DataSummary:
     """Return the summary with the rule applied to its columns, labels, integer samples and pixels."""
-    changes: dict[str, object] = {"is_clamped": True, "columns": tuple(_columns(summary, data, min_count))}
+    columns = tuple(_columns(summary, data, min_count))
+    changes: dict[str, object] = {"min_rows": _min_rows(min_count), "columns": columns}
     if summary.label_moments or summary.labels.offsets:
         labels = data.found.samples.labels(data.rows.train)
         outputs = labels.reshape(len(labels), -1).astype(np.float64).T
@@ -47,17 +48,22 @@ def coarse_moments(x: Floats, min_count: int) -> Moments:
     return _clamped_and_rounded(x, _bounds(x, x, min_count))
 
 
+def _min_rows(min_count: int) -> int:
+    """Return the fewest rows of which `min_count` remain unclamped. Fewer would decide the result alone."""
+    return min_count + 2 * (min_count - 1)
+
+
 def _bounds(lows: Floats, highs: Floats, min_count: int) -> tuple[float, float] | None:
     """Return the values of rank `min_count` from each end; None if nothing may leave.
 
     Args:
         lows: The smallest number of each row.
         highs: The largest number of each row.
-        min_count: The rank. As many rows must remain unclamped, or the result would be theirs alone.
+        min_count: The rank.
     """
     if len(lows) >= min_count and lows.min() == highs.max():
         return lows[0], lows[0]
-    if len(lows) - 2 * (min_count - 1) < min_count:
+    if len(lows) < _min_rows(min_count):
         return None
     low = np.partition(lows, min_count - 1)[min_count - 1]
     high = np.partition(highs, -min_count)[-min_count]

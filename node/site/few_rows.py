@@ -112,7 +112,10 @@ def unfit_scaling(summary: DataSummary, schema: Schema) -> Iterator[str]:
         if one.limits and not one.limits[0] <= means.get(one.name, one.mean) <= one.limits[1]
     ]
     if far:
-        yield f"a site has values far outside the run's scaling, which are clipped: {listed(far)}"
+        yield (
+            f"a site has values far outside the run's scaling, which are clipped: {listed(far)}; check their "
+            "units, or declare their ranges in a data dictionary"
+        )
     if summary.pixels and schema.pixels:
         scaled = {one.depth for one in schema.pixels.ranges}
         if any(one.depth not in scaled for one in summary.pixels.ranges):

@@ -90,8 +90,8 @@ class DataSummary(Record):
     """Mean and variance of all values, if samples are integers that become floats."""
     encoder: EncoderUse | None = None
     """None unless an encoder has made some of the columns."""
-    is_clamped: bool = False
-    """Whether means and deviations are rounded, and leave out how far the most extreme rows lie."""
+    min_rows: int = 0
+    """If positive, means and deviations are clamped and rounded, and are only sent of so many rows."""
 
     @property
     def has_own_test(self) -> bool:
@@ -168,14 +168,15 @@ def agree(
     columns, notes, warnings = (
         agree_on_columns([one.columns for one in summaries], data, devices) if first.columns else ((), [], [])
     )
+    unscaled = [column.name for column in columns if column.limits]
     num_train = sum(one.num_train for one in summaries)
     # A row at this distance adds a quarter to the variance of all, so it cannot decide a fit.
-    max_deviations = max(LEAST_REACH, sqrt(num_train) / 2) if any(one.is_clamped for one in summaries) else 0
+    max_deviations = max(LEAST_REACH, sqrt(num_train) / 2) if any(one.min_rows for one in summaries) else 0
     if max_deviations and data.standardise:
         columns = tuple(with_limits(column, max_deviations) for column in columns)
     labels, of_labels = _agree_on_labels(summaries, data, devices)
-    label_scaling, of_scaling = _label_scaling(summaries)
-    warnings += of_scaling
+    label_scaling, are_labels_unscaled = _label_scaling(summaries)
+    others_unscaled = ["the labels"] if are_labels_unscaled else []
     names = first.output_names if len(first.output_names) >= labels.num_outputs and not labels.classes else ()
     if data.is_users and not form.is_problem:
         shown = [*map(str, labels.classes or names)][: labels.num_outputs]
@@ -201,13 +202,20 @@ def agree(
     if counts := [one.pixels for one in summaries if one.pixels is not None]:
         pixels, pixel_notes, pixel_warnings = agree_on_pixels(counts, data, devices)
         notes, warnings = [*notes, *pixel_notes], [*warnings, *pixel_warnings]
+        unscaled += [] if pixels.ranges else ["the pixels"]
     scaling = None
     if parts := [(1, one.integers) for one in summaries if one.integers]:
         mean, deviation = pooled(parts)
         # Centring would turn the zeros that pad a batch into a signal.
         scaling = (0.0, hypot(mean, deviation) or 1) if form.varies else (mean, deviation or 1)
         notes.append(f"integers x become floats: (x - {scaling[0]:.6g}) / {scaling[1]:.6g}")
-        warnings += _unscaled_warnings("the samples", parts)
+        others_unscaled += ["the samples"] if _lacks_scale(parts) else []
+    _require_large_site(summaries, [*unscaled, *others_unscaled])
+    warnings += [
+        f"{subject} are not scaled, since no site has enough rows that vary; unless they are near 1, divide "
+        "them by a constant, or declare their range in a data dictionary"
+        for subject in others_unscaled
+    ]
     return Schema(
         form=SampleForm(shape=(sum(column.num_features for column in columns),)) if columns else form,
         labels=labels,
@@ -315,22 +323,27 @@ def _class_shares(summaries: Sequence[DataSummary], labels: LabelCode) -> tuple[
     return tuple(max(size, 1) / total for size in sizes)
 
 
-def _label_scaling(summaries: Sequence[DataSummary]) -> tuple[tuple[tuple[float, float], ...], list[str]]:
-    """Return the mean and the deviation of each output, and warnings."""
+def _label_scaling(summaries: Sequence[DataSummary]) -> tuple[tuple[tuple[float, float], ...], bool]:
+    """Return the mean and the deviation of each output, and whether one of them stays unscaled."""
     sites = [[(one.num_train, moments) for moments in one.label_moments] for one in summaries]
     outputs = list(zip(*filter(None, sites), strict=False))
-    warnings = [line for parts in outputs for line in _unscaled_warnings("the labels", parts)]
-    return tuple((mean, deviation or 1) for mean, deviation in map(pooled, outputs)), warnings[:1]
+    scaling = tuple((mean, deviation or 1) for mean, deviation in map(pooled, outputs))
+    return scaling, any(map(_lacks_scale, outputs))
 
 
-def _unscaled_warnings(subject: str, parts: Sequence[tuple[int, Moments]]) -> list[str]:
-    """Return a warning if labels or samples stay unscaled because sites have withheld their deviation."""
-    if pooled(parts)[1] or not any(moments.is_withheld for _, moments in parts):
-        return []
-    return [
-        f"{subject} are not scaled, since no site has enough rows that vary; unless they are near 1, divide "
-        "them by a constant, or declare their range in a data dictionary"
-    ]
+def _lacks_scale(parts: Sequence[tuple[int, Moments]]) -> bool:
+    """Return whether values that vary have no deviation, because their sites have withheld it."""
+    return not pooled(parts)[1] and any(moments.is_withheld for _, moments in parts)
+
+
+def _require_large_site(summaries: Sequence[DataSummary], unscaled: Sequence[str]) -> None:
+    """Raise BadInput if values lack a scale because all sites are too small, not because they are rare."""
+    if unscaled and all(one.num_train < one.min_rows for one in summaries):
+        raise BadInput(
+            f"data: no site has the {min(one.min_rows for one in summaries)} training rows that it needs to "
+            f"send the scale of {listed(unscaled)}; declare the ranges in a data dictionary or in "
+            "data.image_range, or let a site policy lower min_count"
+        )
 
 
 def _with_classes(counts: LabelCounts, data: Data) -> LabelCounts:

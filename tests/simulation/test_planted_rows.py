@@ -8,6 +8,7 @@ from functools import partial
 import numpy as np
 import pandas as pd
 import pytest
+import torch
 from PIL import Image
 
 import hearsay
@@ -19,7 +20,8 @@ from protocol.data.stored import read_data
 from protocol.experiment.files.resolve import parse
 from protocol.experiment.site_policy.policy import MIN_COUNT
 from tests.simulation.hospitals import EXPERIMENT, Hospitals
-from tests.simulation.plan import COORDINATOR, merged
+from tests.simulation.plan import COORDINATOR, Plan, merged
+from tests.simulation.scripts import Scripts
 
 MARK = "MarkSecret"
 NUM_TEST = 6
@@ -193,15 +195,46 @@ def test_rare_ones_and_large_labels_are_learned(hospitals):
     assert model.predict(pd.DataFrame({"x": [0, 0], "flag": [0, 1]})) == pytest.approx([0, 5e7], abs=5e6)
 
 
-def test_labels_without_a_scale_get_a_warning(hospitals):
+def test_rare_values_without_a_scale_get_a_warning(hospitals):
     for site, home in enumerate(hospitals.homes):
-        write_table(home, site, np.random.default_rng(site), 12, [], column="x")
-    fleet = hospitals.run(**TABLE, **REGRESSION)
+        rare = 50.0 * (np.arange(40) < 3)
+        pd.DataFrame({"x": rare, "y": rare}).to_csv(home / f"site-{site}.csv", index=False)
+    fleet = hospitals.run(data={"label": "y", "ignore": []}, **REGRESSION)
     warnings = read_data(fleet.folder).encoding.warnings
     assert [line.partition(",")[0] for line in warnings if "data dictionary" in line] == [
         "clipped to [-1",
         "the labels are not scaled",
     ]
+
+
+@pytest.mark.parametrize(
+    ("kind", "unscaled"), [("number", "x, the labels"), ("integer array", "the samples")]
+)
+def test_a_run_is_refused_if_all_sites_are_too_small_to_send_a_scale(hospitals, kind, unscaled):
+    settings, write = KINDS[kind]
+
+    def run(name, sizes):
+        for site, size in enumerate(sizes):
+            write(hospitals.homes[site], site, np.random.default_rng(site), size, [])
+        return hospitals.run(name, **settings, **REGRESSION)
+
+    refused = run("refused", [12, 12])
+    assert refused.exit_codes != [0, 0]
+    assert unscaled in refused.output(COORDINATOR)
+    assert "min_count" in refused.output(COORDINATOR)
+    assert run("accepted", [12, 13]).exit_codes == [0, 0]
+
+
+def test_an_extreme_integer_sample_is_clipped(hospitals):
+    settings, write = KINDS["integer array"]
+    for site, home in enumerate(hospitals.homes):
+        write(home, site, np.random.default_rng(site), 50, [4e12] * (site == 0))
+    fleet = hospitals.run(**settings, **REGRESSION, training={"learning_rate": 0.02}, rounds=10)
+    assert fleet.exit_codes == [0, 0]
+    model = hearsay.load(hospitals.folders[1])
+    typical, large, larger = (model.predict(np.full((1, 2, 2), value)) for value in (60, 10**6, 10**12))
+    assert typical == pytest.approx([60], abs=6)
+    assert large == larger
 
 
 def test_a_constant_stays_constant_and_a_clipped_site_gets_a_warning(hospitals):
@@ -219,13 +252,14 @@ def test_a_constant_stays_constant_and_a_clipped_site_gets_a_warning(hospitals):
 
 
 @pytest.mark.filterwarnings("ignore:The given NumPy array is not writable")  # large simulated frames
-def test_images_without_a_range_get_a_warning(hospitals):
+def test_images_without_a_range_are_refused(hospitals):
     for site, home in enumerate(hospitals.homes):
         for number in range(12):
             file = home / f"images-{site}/{'ab'[number % 2]}/{number}.tiff"
             file.parent.mkdir(parents=True, exist_ok=True)
             Image.fromarray(np.random.default_rng(number).uniform(20, 40, (8, 8)).astype("f")).save(file)
     fleet = hospitals.run(data={"kind": "image_folder", "file": "images-{device}", "label": "", "ignore": []})
+    assert fleet.exit_codes != [0, 0]
     assert "data.image_range" in fleet.output(COORDINATOR)
 
 
@@ -281,6 +315,18 @@ def test_an_error_leaves_as_its_type_file_and_line(hospitals, line, origin):
     assert MARK in fleet.output(0)
     assert origin in fleet.output(COORDINATOR)
     assert MARK.encode() not in b"".join(fleet.sent[0])
+
+
+def test_an_error_in_a_script_leaves_as_its_type_file_and_line(monkeypatch):
+    class UntilReported(Scripts):
+        def has_ended(self):
+            return "ValueError" in self.processes[COORDINATOR].output
+
+    monkeypatch.setattr(torch.optim.SGD, "zero_grad", lambda _: float(MARK))
+    with UntilReported.run(Plan("scripts", settings={"devices": 2})) as fleet:
+        heard = fleet.processes[COORDINATOR].output
+    assert "ValueError in test_planted_rows.py, line " in heard
+    assert MARK not in heard
 
 
 def test_sites_compare_the_data_of_a_common_function_before_statistics_leave(hospitals):
