@@ -27,7 +27,10 @@ FROM base AS environment
 ARG PIP_INDEX_URL
 # The pip of the base installs into the virtual environment.
 ARG PIP_PYTHON=/opt/hearsay/bin/python
-RUN python3 -m venv --without-pip /opt/hearsay \
+# The base has no bytecode, so each process would spend over a second compiling the standard library.
+RUN python3 -m compileall -qq -x '/(site-packages|encodings|idlelib|tkinter|turtle.*|pydoc_data|_pyrepl)\b' \
+        "$(python3 -c "import sysconfig; print(sysconfig.get_path('stdlib'))")" \
+    && python3 -m venv --without-pip /opt/hearsay \
     && useradd --system --uid 10001 --no-create-home hearsay && install -d -o hearsay /runs
 WORKDIR /lists
 COPY --from=lists /lists .

@@ -1,7 +1,5 @@
 """`device.compute = "wall"` in whole runs. A busy host only lengthens times, so all bounds are lower ones."""
 
-import sys
-
 import pytest
 
 from protocol.errors import EXIT_FAILED
@@ -37,12 +35,12 @@ PATIENT = ("device.compute=wall", "runtime.deadline_slack_wall_s=60")
 
 
 @pytest.fixture
-def launch(commands, tmp_path):
+def launch(commands, forked_python, tmp_path):
     def launch(word, *settings):
         (tmp_path / "network.toml").write_text(NETWORK)
         (tmp_path / "train.py").write_text(SCRIPT)
         options = ["--no-figure", "--out", "run", *(f"--set={one}" for one in settings)]
-        script = [sys.executable, "train.py", word]
+        script = [forked_python, "train.py", word]
         process = commands.start("launch", "network.toml", *options, "--", *script, cwd=tmp_path)
         try:
             return process.communicate(RUN_WALL_S)[1], process.returncode

@@ -183,8 +183,8 @@ def test_node_image_keeps_the_usual_codecs(images):
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"EXPERIMENT": "nowhere.toml"}, "nowhere.toml: cannot be read"),
-        ({"settings": ["graph.radius_m=1"]}, "the graph has 4 components"),
+        ({"NODES": "2", "EXPERIMENT": "nowhere.toml"}, "nowhere.toml: cannot be read"),
+        ({"NODES": "2", "settings": ["graph.radius_m=1"]}, "the graph has 2 components"),
         ({"NODES": "", "EXPERIMENT": "attack.toml"}, "docker compose up --scale node=12\n"),
     ],
     ids=["no such file", "graph in pieces", "too few containers"],
