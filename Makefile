@@ -1,7 +1,7 @@
 # make demo       install, then run the quickstart: eight devices learn together over a radio
 # make test       the quick tests, one real run of each use in the README, and files that differ from SINCE=HEAD
 # make test-all   all shares of CI, with containers and host CUDA; it continues where it was stopped
-# make test-share  the cheap tests, and the costly ones of SHARE=1 to 7, or of the share that is due in CI
+# make test-share  the cheap tests, and the costly ones of SHARE=1 to 15, or of the share that is due in CI
 # make test-files  all shares without containers and host CUDA; FILES=tests/node for only those
 # make next-share  give the next share its turn in CI, once the commit LANDED=origin/main has passed
 # make test-durations  record the times of slow tests; FILES=tests/node for only those

@@ -84,7 +84,7 @@ def test_stages_run_and_are_timed(ci, arguments, stages, calls):
 @pytest.mark.parametrize(
     ("share", "changed", "further"),
     [
-        ("containers", "nothing", {"containers"}),
+        ("containers-2", "nothing", {"containers"}),
         ("host-cuda", "nothing", {"host-cuda"}),
         ("3", "docker-compose.yaml", {"containers"}),
         ("3", "constraints.txt", {"containers", "host-cuda"}),
@@ -95,6 +95,14 @@ def test_containers_and_host_cuda_run_in_their_turn_or_after_a_change(ci, share,
     result = ci(share=share, git=git, make='echo ran "$@"')
     assert timed(result) == [stage for stage in STAGES if stage in {*ALWAYS, *further}]
     assert f"test-share SHARE={share} SINCE=0123abc" in calls_of(result)
+
+
+@pytest.mark.parametrize(("changed", "is_whole"), [("nothing", False), ("docker-compose.yaml", True)])
+def test_containers_run_their_share_unless_they_have_changed(ci, changed, is_whole):
+    git = f'case "$*" in "diff --quiet 0123abc "*{changed}*) exit 1; esac'
+    result = ci(share="containers-2", git=git, box=None, docker="", pytest='echo ran pytest "$@"')
+    [call] = [one for one in calls_of(result) if one.startswith("pytest")]
+    assert ("--share=containers-2" not in call) == is_whole
 
 
 def test_all_shares_run_despite_a_failure_and_passed_containers_are_not_built_again(ci):
@@ -122,7 +130,7 @@ def test_without_any_engine_the_containers_are_left_out(ci):
 
 @pytest.mark.parametrize(("program", "stage"), [("make", "install"), ("box", "containers")])
 def test_failure_ends_the_run_with_its_code_and_output(ci, program, stage):
-    result = ci(share="containers", **{program: "echo broken; exit 7"})
+    result = ci(share="containers-1", **{program: "echo broken; exit 7"})
     assert result.returncode == 7
     assert timed(result)[-1] == stage
     assert "broken" in result.stdout

@@ -12,10 +12,10 @@ import pytest
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
 from tests.tools.chaos import __main__ as chaos
-from tests.tools.shares import NUM_SHARES_OF_FILES, SHARES, share_of
+from tests.tools.shares import SHARES_OF_FILES, share_of
 from tests.tools.skips import MARKERS, VARIABLE
 
-TESTS = [f"tests-{share}" for share in SHARES[:NUM_SHARES_OF_FILES]]
+TESTS = [f"tests-{share}" for share in SHARES_OF_FILES]
 CHAOS = [f"chaos-{number}" for number in range(1, 5)]
 PARTS = ["engines", "images", *TESTS, "versions", "simulate", *CHAOS]
 SKIPPING = """

@@ -16,7 +16,7 @@ from tests.support.runs import RUN_WALL_S
 from tests.tools.durations import RECORD, file_of, read_record, recorded_name, update_record, wall_s_of_smoke
 from tests.tools.passed import hash_of
 from tests.tools.selection import changed_files, is_costly
-from tests.tools.shares import SHARES, TURN, share_of
+from tests.tools.shares import SHARES, SHARES_OF_CONTAINERS, TURN, share_of
 
 FILE = "tests/test_a.py"
 TESTS = """
@@ -125,6 +125,15 @@ def test_changed_files_always_run(root):
     assert make(root, "test-share", f"SHARE={OTHER_SHARE}", "SINCE=HEAD~") == [*everything, "long"]
 
 
+@pytest.mark.processes
+def test_each_container_test_is_in_one_share(root):
+    tests = (f"@pytest.mark.docker\ndef test_{name}(): pass\n" for name in "abcdef")
+    (root / FILE).write_text("".join(["import pytest\n", *tests]))
+    command = sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "tests.tools.selection"
+    outputs = [run(root, *command, f"--share={share}") for share in SHARES_OF_CONTAINERS]
+    assert sorted(re.findall(r"::test_(\S+) PASSED", "".join(outputs))) == list("abcdef")
+
+
 def test_stored_releases_belong_to_every_share():
     assert not is_costly("tests/releases/test_format3.py::test_opens", None)
 
@@ -211,7 +220,7 @@ def test_recorded_seconds_stay_within_their_caps():
         if entry.marker == "-":
             wall_s[share_of(file_of(name)) if is_costly(name, entry) else "always"] += entry.wall_s
     always_s = wall_s.pop("always")
-    assert 0 < always_s + max(wall_s.values()) <= 3000
+    assert 0 < always_s + max(wall_s.values()) <= 2100
     assert 0 < wall_s_of_smoke(record) <= 100
 
 

@@ -7,11 +7,11 @@ cd "$(dirname "$0")/../.."
 
 parts='engines     real clusters of Slurm and Ray on this host
 images      the container tests that CI omits
-tests-1..7  by share, the other tests that CI omits or may skip: studies, optional packages, real GPUs
+tests-1..15 by share, the other tests that CI omits or may skip: studies, optional packages, real GPUs
 versions    make test-versions
 simulate    make simulate
 chaos-1..4  the plans of make chaos, 60 in each'
-names=(engines images tests-{1..7} versions simulate chaos-{1..4})
+names=(engines images tests-{1..15} versions simulate chaos-{1..4})
 
 bin=$PWD/.venv/extras/bin
 progress=$(progress_folder)

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.tools.durations import RECORD, Entry, file_of, is_known_as_slow, read_record, recorded_name
-from tests.tools.shares import SHARES, share_of
+from tests.tools.shares import SHARES, container_share_of, share_of
 
 COSTLY_WALL_S = 0.5
 COPY_WALL_S = 60
@@ -52,6 +52,8 @@ class Selector:
             return True
         if self.share is None:
             return item.get_closest_marker("smoke") is not None
+        if item.get_closest_marker("docker"):
+            return container_share_of(name) == self.share
         return not is_costly(name, entry) or share_of(file_of(name)) == self.share
 
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Function]) -> None:

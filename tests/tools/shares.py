@@ -9,13 +9,23 @@ from pathlib import Path
 from zlib import crc32
 
 TURN = ".ci/share"
-NUM_SHARES_OF_FILES = 7
-SHARES = (*(str(number + 1) for number in range(NUM_SHARES_OF_FILES)), "containers", "host-cuda")
+SHARES_OF_FILES = tuple(str(number + 1) for number in range(15))
+SHARES_OF_CONTAINERS = tuple(f"containers-{number + 1}" for number in range(3))
+SHARES = (*SHARES_OF_FILES, *SHARES_OF_CONTAINERS, "host-cuda")
 
 
 def share_of(file: str) -> str:
     """Return the share of a test file. It follows from the path alone, so no file can miss its turn."""
-    return SHARES[crc32(file.encode()) % NUM_SHARES_OF_FILES]
+    return _drawn(file, SHARES_OF_FILES)
+
+
+def container_share_of(test: str) -> str:
+    """Return the share of a test that needs Docker. Its name decides, since a few files have them all."""
+    return _drawn(test, SHARES_OF_CONTAINERS)
+
+
+def _drawn(name: str, shares: tuple[str, ...]) -> str:
+    return shares[crc32(name.encode()) % len(shares)]
 
 
 def main() -> None:

@@ -4,6 +4,7 @@ unset PYTHONDONTWRITEBYTECODE  # or each new Python would compile the project ag
 
 box=${DOCKER_BOX:-../shared/dockerbox/run}  # runs a command beside an engine of its own; see docs/developers/testing.md
 containers=
+container_options=()  # of pytest; without any, all container tests run
 results=()
 
 # The CPU time is that of the whole host: `time` would miss containers, and devices whose fork server outlives its command.
@@ -106,8 +107,8 @@ install_and_start_containers() {
             done
             flock Makefile true
             exec "$PWD/.venv/bin/pytest" -p tests.tools.skips -m "docker and not release" --durations 10 "$@"' \
-            - -p tests.tools.durations --measure="${TEST_DURATIONS:-}" -p tests.tools.passed --passed="$PASSED" "${files[@]}" \
-            >"$container_log" 2>&1 &
+            - -p tests.tools.durations --measure="${TEST_DURATIONS:-}" -p tests.tools.passed --passed="$PASSED" \
+            "${container_options[@]}" "${files[@]}" >"$container_log" 2>&1 &
         containers=$!
     fi
     run_stage install
