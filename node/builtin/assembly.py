@@ -207,7 +207,9 @@ def _load_model(session: Session[Supervisor], welcome: Welcome, schema: Schema) 
             if earlier and not welcome.data_before and not welcome.is_running:
                 require_same_encoding(experiment, schema, next(iter(earlier)).parent)
             model = build_model(experiment, schema, device, earlier)
-    model = as_begun(model, welcome.num_parameters)
+    if model.lost_tie and not (welcome.num_parameters or experiment.is_evaluation):
+        raise BadInput(f"model: {model.lost_tie}")
+    model = as_begun(model, experiment.model, welcome.num_parameters)
     if needs_parameters and model.frozen.hash:  # the earlier run may have trained them
         raise BadInput(
             f"model.start_from = {experiment.model.start_from}: device {device} lacks its model, and "

@@ -1,12 +1,12 @@
 """The file in which a device leaves its model: tensors under the names that the module gives them."""
 
 import json
-from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 
 from safetensors.torch import save_file
 
+from node.learning.model.aliases import find_aliases
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.own_scaling import own_scaling_in
 from node.learning.model.roles import named_tensors
@@ -32,8 +32,7 @@ def save_model(
     personalised = sorted(saved for name in own for saved in model.saved_names(name))
     if others or personalised:
         metadata[PERSONALISED] = json.dumps(personalised)
-    uses = Counter(tensor.data_ptr() for tensor in state.values())  # safetensors refuses aliases
-    state |= {name: tensor.clone() for name, tensor in state.items() if uses[tensor.data_ptr()] > 1}
+    state |= {name: state[name].clone() for name in find_aliases(state)}  # which safetensors refuses
     if model.frozen.hash and not model.saves_frozen:
         metadata[FROZEN_HASH] = model.frozen.hash
     save_file(state, file, metadata=metadata)

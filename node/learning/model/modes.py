@@ -14,20 +14,21 @@ def tracks_statistics(layer: nn.Module) -> bool:
 
 
 def begin_training_(module: nn.Module) -> None:
-    """Switch to training mode; a frozen part or a norm that alone was set to evaluation mode stays in it."""
-    singled_out = [
-        part
-        for layer in module.modules()
-        for part in layer.children()
-        if layer.training and not part.training and _is_fixed(part)
-    ]
+    """Switch to training mode, except for the parts that the user has fixed in evaluation mode."""
+    fixed = [part for layer in module.modules() for part in layer.children() if _is_fixed(part, layer)]
     module.train()
-    for part in singled_out:
+    for part in fixed:
         part.eval()
 
 
-def _is_fixed(part: nn.Module) -> bool:
-    return hasattr(part, "track_running_stats") or {p.requires_grad for p in part.parameters()} == {False}
+def _is_fixed(part: nn.Module, parent: nn.Module) -> bool:
+    if part.training:
+        return False
+    is_frozen = {p.requires_grad for p in part.parameters()} == {False}
+    if parent.training:
+        return is_frozen or hasattr(part, "track_running_stats")
+    # Loaded models are wholly in evaluation mode. Their frozen blocks still need dropout, as with LoRA.
+    return is_frozen and any(getattr(layer, "track_running_stats", False) for layer in part.modules())
 
 
 @contextmanager

@@ -57,7 +57,8 @@ class TokenPolicy(Policy):
         more = self._model.generation_config.eos_token_id
         ends = (self._tokenizer.eos_token_id, *(more if isinstance(more, list) else [more]))
         self._ends: Tokens = tuple(token for token in ends if token is not None)
-        self.context = getattr(self._model.config, "max_position_embeddings", None) or self.context
+        config = self._model.config.get_text_config()
+        self.context = getattr(config, "max_position_embeddings", None) or self.context
         if model not in _skips_padding:
             _skips_padding[model] = self._try_padding()
 

@@ -66,7 +66,7 @@ def _classifier(experiment: Experiment, model: Model, schema: Schema | None) -> 
         name_outputs_(config, [*map(str, labels.classes or schema.output_names or range(labels.num_outputs))])
         config.problem_type = PROBLEM_TYPES.get(labels.kind)
     if not takes_images(model):
-        config.pad_token_id = (
+        config.get_text_config().pad_token_id = (
             saved_pad_token(model, config) if head_rows else load_tokenizer(model).pad_token_id
         )
         network: nn.Module = load_network(model, config, "classify text", head_rows=head_rows)

@@ -58,10 +58,12 @@ def load_network(
         found = getattr(transformers, _CLASSES[purpose]).get(type(config), None)
         if found is None:
             raise refusal(model, f"a {config.model_type} cannot {purpose}; name a model that can")
+        kind = found[0] if isinstance(found, tuple) else found
+        text_config = config.get_text_config()  # of a composite model, whose language model may stand alone
         # Given no folder, transformers opens no file that could name code.
-        network, report = (found[0] if isinstance(found, tuple) else found).from_pretrained(
+        network, report = kind.from_pretrained(
             None,
-            config=config,
+            config=text_config if kind.config_class is type(text_config) else config,
             state_dict=read_weights(model),
             dtype=torch.float32,
             ignore_mismatched_sizes=True,

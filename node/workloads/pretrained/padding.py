@@ -25,7 +25,7 @@ PROBE_TOKENS = 12
 
 def saved_pad_token(model: Model, config: Config) -> int:
     """Return the token that a trained head takes for padding: a decoder classifies the last other token."""
-    tokenizer, saved = load_tokenizer(model), getattr(config, "pad_token_id", None)
+    tokenizer, saved = load_tokenizer(model), getattr(config.get_text_config(), "pad_token_id", None)
     if saved is not None and 0 <= saved < len(tokenizer):
         return int(saved)
     last = tokenise([PROBE], model.model_copy(update={"max_tokens": 0}), "probe")["input_ids"][0, -1]
@@ -36,7 +36,7 @@ def saved_pad_token(model: Model, config: Config) -> int:
 def guard_padding_(network: Network, model: Model, *, is_private: bool) -> None:
     """Make the outputs for a row in a batch those that it has alone."""
     tokenizer, inner = load_tokenizer(model), network.get_base_model() if model.train == "lora" else network
-    side, pad_token = safe_side(inner, model), inner.config.pad_token_id
+    side, pad_token = safe_side(inner, model), _pad_token(inner)
     fits_tokenizer = (side, pad_token) == (tokenizer.padding_side, tokenizer.pad_token_id)
     # The heads of BART and T5 fail unless all rows have equally many end tokens, and a text may contain some.
     # Per-sample gradients need one pass for a batch; private batches have no padding, so they get it.
@@ -51,8 +51,8 @@ def guard_padding_(network: Network, model: Model, *, is_private: bool) -> None:
 def pad_like_(tokenizer: Tokenizer, network: Network, model: Model) -> None:
     """Let a tokenizer pad as a network needs it."""
     tokenizer.padding_side = safe_side(network, model) or tokenizer.padding_side
-    if tokenizer.pad_token_id != network.config.pad_token_id:
-        tokenizer.pad_token = tokenizer.convert_ids_to_tokens(network.config.pad_token_id)
+    if tokenizer.pad_token_id != _pad_token(network):
+        tokenizer.pad_token = tokenizer.convert_ids_to_tokens(_pad_token(network))
     tokenizer.init_kwargs["padding_side"] = tokenizer.padding_side  # or it would not be saved
 
 
@@ -85,7 +85,7 @@ def _forward(
     plain, tokens, mask = partial(type(network).forward, network), inputs.get("input_ids"), None
     if tokens is not None and inputs.get("labels") is None:
         mask = inputs.get("attention_mask")
-        mask = tokens != network.config.pad_token_id if mask is None else mask.bool()
+        mask = tokens != _pad_token(network) if mask is None else mask.bool()
     if tokens is None or mask is None:
         return plain(*args, **inputs)
     num_ends, lengths = (
@@ -130,4 +130,8 @@ def _fill_empty_rows(
 
 
 def _filler(network: Network, name: str) -> int:
-    return int(network.config.pad_token_id) if name == "input_ids" else 0
+    return _pad_token(network) if name == "input_ids" else 0
+
+
+def _pad_token(network: Network) -> int:
+    return int(network.config.get_text_config().pad_token_id)

@@ -124,7 +124,7 @@ def max_tokens(model: Model) -> int:
 def model_limit(model: Model) -> int:
     """Return the most tokens that both the tokenizer and the network of a model allow."""
     config = load_config(model)
-    positions = getattr(config, "max_position_embeddings", None) or 0
+    positions = getattr(config.get_text_config(), "max_position_embeddings", None) or 0
     if any(name in config.model_type for name in _POSITIONS_FROM_TWO):
         positions -= 2
     return int(min(load_tokenizer(model).model_max_length, positions if positions > 0 else NO_LIMIT))
