@@ -11,6 +11,7 @@ from torch.nn.parameter import is_lazy
 from torch.utils import dlpack
 
 from node.host.tensor_bytes import BUCKET_BYTES, TensorBytes
+from node.learning.model.aliases import untied_by_averaging
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.frozen import Frozen
 from node.learning.model.names import WRAPPERS, parallel_wrappers, state_dict_names
@@ -52,7 +53,9 @@ class ScriptModel(FlatModel):
         self.joined = module if joined is None else joined
         """The module that the script calls."""
         self._saved_names = state_dict_names(self.joined)
-        self._metadata = describe_pretrained(self.joined)
+        self._metadata, exported = describe_pretrained(self.joined, self._saved_names)
+        self._of_adapters = exported.intersection(roles.frozen)
+        """The frozen tensors that PEFT would save, such as resized embeddings."""
         if wrappers := parallel_wrappers(self.joined):
             self._metadata[WRAPPERS] = json.dumps(wrappers)
         self.local_module = module
@@ -183,12 +186,13 @@ class ScriptModel(FlatModel):
         return self._saved_names.keys()
 
     def _saved_tensors(self) -> dict[str, torch.Tensor]:
-        """Add constant buffers, such as masks, if no frozen weight keeps the file from loading strictly."""
+        """Add what adapters need, or constant buffers if no frozen weight prevents strict loading."""
         constants = self.frozen.tensors()
         if any(
             isinstance(one, torch.nn.Parameter) or one.layout != torch.strided for one in constants.values()
         ):
-            return super()._saved_tensors()
+            needed = {name: one.detach() for name, one in constants.items() if name in self._of_adapters}
+            return needed | super()._saved_tensors()
         buffers = {
             name: one
             for name, one in constants.items()
@@ -294,6 +298,8 @@ def adopt(
             f"hearsay.join: {wrong[0]} has the type {tensors[wrong[0]].dtype}, which cannot be averaged; use "
             f"real numbers, or name it in model.local"
         )
+    if lost_tie := untied_by_averaging(tensors, {*roles.shared}):
+        raise BadInput(f"hearsay.join: {lost_tie}")
     return kind(module, roles, optimiser_state or OptimiserState())
 
 

@@ -108,7 +108,7 @@ def export_model(
             save_description(experiment.data, schema, offsets, draft)
             if _save_graphs(Deciding(module, experiment.model, schema, offsets), model_format, draft):
                 save_example(experiment.data, schema, draft)
-        for file in draft.glob("*.safetensors"):  # which only their owner could read
+        for file in draft.rglob("*.safetensors"):  # which only their owner could read
             file.chmod(draft.stat().st_mode & 0o666)
         draft.replace(out)
     except (OSError, SafetensorError) as error:

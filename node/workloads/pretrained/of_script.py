@@ -2,20 +2,21 @@
 
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 import torch
 from pydantic import BaseModel
-from safetensors.torch import save_file
 from torch import nn
 
 from node.learning.model.frozen import Frozen
 from node.learning.model.names import parallel_wrappers, plain_name
 from node.learning.model.roles import named_tensors
+from node.workloads.pretrained.adapters import Adapter, describe_adapters, earlier_adapter, write_adapters
 from protocol.errors import BadInput
+from protocol.host.notes import note
 
 PRETRAINED = "pretrained"
 """In the metadata of a file: its `Pretrained` as JSON."""
@@ -27,16 +28,30 @@ class Pretrained(BaseModel, frozen=True):
     prefix: str
     """The path of the network within the joined module, with its final dot."""
     config: dict[str, Any]
-    """The configuration of the network, or of its adapter."""
+    """The configuration of the network, or of `adapter`."""
     generation: dict[str, Any] | None = None
     adapter: str = ""
-    """The name of the adapter; empty without PEFT."""
+    """Up to format 11, the name of the only adapter that is described."""
+    adapters: tuple[Adapter, ...] = ()
+    """All adapters of PEFT. The first is written to the folder of the export, and the others below it."""
+    aliases: tuple[str, ...] = ()
+    """Further keys of the tensors of adapters, which several layers share."""
     base: str | None = None
     """The name or folder from which it was loaded, which may be empty; None without frozen weights."""
 
 
-def describe_pretrained(module: nn.Module) -> dict[str, str]:
-    """Return the metadata for a module whose trained parameters are all in one such network."""
+def describe_pretrained(
+    module: nn.Module, saved_names: Mapping[str, Sequence[str]]
+) -> tuple[dict[str, str], set[str]]:
+    """Describe a module whose trained parameters are all in one such network.
+
+    Args:
+        module: The module of a script.
+        saved_names: The keys of each of its tensors in its `state_dict()`.
+
+    Returns:
+        The metadata for its file, and the tensors that an export of its adapters needs.
+    """
     network_type = getattr(sys.modules.get("transformers.modeling_utils"), "PreTrainedModel", ())
     peft_type = getattr(sys.modules.get("peft.peft_model"), "PeftModel", ())
     trained = {p for p in module.parameters() if p.requires_grad}
@@ -44,21 +59,23 @@ def describe_pretrained(module: nn.Module) -> dict[str, str]:
     for path, network in module.named_modules():
         if not (isinstance(network, (network_type, peft_type)) and trained <= set(network.parameters())):
             continue
-        prefix = f"{plain_name(path, parallel_wrappers(module))}.".lstrip(".")
+        wrappers = parallel_wrappers(module)
+        prefix = f"{plain_name(path, wrappers)}.".lstrip(".")
+        plain = {plain_name(key, wrappers): name for name, keys in saved_names.items() for key in keys}
+        names = {key.removeprefix(prefix): name for key, name in plain.items() if key.startswith(prefix)}
         try:
-            describe = _describe_adapter if isinstance(network, peft_type) else _describe_network
-            return {PRETRAINED: describe(network, prefix).model_dump_json()}
-        except TypeError, ValueError:  # save_pretrained could not write this configuration either
+            if getattr(network, "peft_config", None):
+                adapters = describe_adapters(network, names, is_wrapped=isinstance(network, peft_type))
+                described = Pretrained(prefix=prefix, config={}, adapters=adapters)
+            else:
+                described = _describe_network(network, prefix)
+        except LookupError, TypeError, ValueError:  # no file of tensors and JSON can describe it
             break
-    return {}
-
-
-def _describe_adapter(network: Any, prefix: str) -> Pretrained:  # noqa: ANN401
-    config = network.active_peft_config
-    if config.is_prompt_learning:
-        raise ValueError("PEFT saves the output of a prompt encoder, not its weights")
-    values = json.loads(json.dumps(config.to_dict() | {"inference_mode": True}, default=sorted))
-    return Pretrained(prefix=prefix, config=values, adapter=network.active_adapter)
+        used = {key for one in described.adapters for key in one.sources.values()}
+        needed = {names[key] for key in used}
+        aliases = tuple(key for key, name in names.items() if name in needed and key not in used)
+        return {PRETRAINED: described.model_copy(update={"aliases": aliases}).model_dump_json()}, needed
+    return {}, set()
 
 
 def _describe_network(network: Any, prefix: str) -> Pretrained:  # noqa: ANN401
@@ -91,9 +108,15 @@ def write_pretrained(
     """
     prefix = described.prefix
     own = {name.removeprefix(prefix): one for name, one in tensors.items() if name.startswith(prefix)}
+    adapters = described.adapters
     if described.adapter:
-        _write_json(described.config, folder / "adapter_config.json")
-        save_file(_adapter_tensors(own, described.adapter), folder / "adapter_model.safetensors")
+        adapters = (earlier_adapter(described.adapter, described.config, own),)
+        note(
+            "warning: an earlier release has stored only the trained tensors and the first adapter; if the "
+            "script has resized embeddings, frozen parts of adapters or used several, the export lacks them"
+        )
+    if adapters:
+        write_adapters(adapters, {key: own[key] for key in own.keys() - described.aliases}, folder)
         return own
     if frozen_hash and described.base:
         own = _frozen_weights(described, own, frozen_hash) | own
@@ -103,18 +126,6 @@ def write_pretrained(
     if described.generation:
         _write_json(described.generation, folder / "generation_config.json")
     return own
-
-
-def _adapter_tensors(tensors: Mapping[str, torch.Tensor], adapter: str) -> dict[str, torch.Tensor]:
-    """Return the tensors under the names in PEFT's files, which lack that of the adapter.
-
-    Other tensors, such as trained biases, keep their names, and PEFT loads them into the base model.
-    """
-    renamed = {}
-    for name, tensor in tensors.items():
-        plain = ".".join(part for part in name.split(".") if part not in (adapter, "modules_to_save"))
-        renamed[plain.replace("lora_magnitude_vector.weight", "lora_magnitude_vector")] = tensor
-    return renamed
 
 
 def _frozen_weights(

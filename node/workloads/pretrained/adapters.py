@@ -1,0 +1,99 @@
+"""The adapters of a script's model, and their export in the files of PEFT.
+
+An export has no model to call `save_pretrained` on, and may average several devices. So PEFT is asked at the
+start of the run which tensors it would save, and under which names.
+"""
+
+import json
+import warnings
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
+from typing import Annotated, Any
+
+import torch
+from pydantic import BaseModel, Field
+from safetensors.torch import save_file
+
+from protocol.errors import BadInput
+
+WRAPPER = "base_model.model."
+"""The prefix of the tensors in a `PeftModel`. Files have it also for `add_adapter` of transformers."""
+
+
+class Adapter(BaseModel, frozen=True):
+    """The contents of an adapter's files."""
+
+    name: Annotated[str, Field(pattern=r"^[^./\\]+$")]
+    """It may become the name of a folder."""
+    config: dict[str, Any]
+    sources: dict[str, str]
+    """For each tensor of the adapter's file, its key in the `state_dict()` of the network."""
+
+
+def describe_adapters(network: Any, keys: Collection[str], *, is_wrapped: bool) -> tuple[Adapter, ...]:  # noqa: ANN401
+    """Return the adapters of a network; raises LookupError or ValueError if PEFT computes what it saves.
+
+    Args:
+        network: A model with adapters.
+        keys: The keys of its `state_dict()`.
+        is_wrapped: Whether it is a `PeftModel`.
+    """
+    from peft import get_peft_model_state_dict
+
+    # Unlike the tensors of a sharded model, placeholders make no rank wait for another.
+    placeholders = {key: torch.empty(0, device="meta") for key in keys}
+    key_of = {id(one): key for key, one in placeholders.items()}
+    prefix = "" if is_wrapped else WRAPPER
+    adapters = []
+    for name, config in sorted(network.peft_config.items(), key=lambda item: item[0] != "default"):
+        if config.is_prompt_learning:
+            raise ValueError("PEFT saves the output of a prompt encoder, not its weights")
+        with warnings.catch_warnings(action="ignore"):  # they announce what a file will contain
+            saved = get_peft_model_state_dict(
+                network,
+                state_dict=placeholders,
+                adapter_name=name,
+                save_embedding_layers=_saves_embeddings(network, config.base_model_name_or_path),
+            )
+        values = json.loads(json.dumps(config.to_dict() | {"inference_mode": True}, default=sorted))
+        sources = {prefix + key: key_of[id(one)] for key, one in saved.items()}
+        adapters.append(Adapter(name=name, config=values, sources=sources))
+    return tuple(adapters)
+
+
+def _saves_embeddings(network: Any, base: str | None) -> Any:  # noqa: ANN401
+    """Let PEFT decide, unless it would ask the hub whether the vocabulary has changed."""
+    if not base or Path(base, "config.json").is_file():
+        return "auto"
+    try:
+        original = type(network.config).from_pretrained(base, local_files_only=True)
+    except OSError:
+        return False
+    return original.get_text_config().vocab_size != network.config.get_text_config().vocab_size
+
+
+def earlier_adapter(name: str, config: dict[str, Any], keys: Collection[str]) -> Adapter:
+    """Return the adapter of a file up to format 11, which does not record PEFT's names."""
+    sources = {}
+    for key in keys:
+        plain = ".".join(part for part in key.split(".") if part not in (name, "modules_to_save"))
+        sources[plain.replace("lora_magnitude_vector.weight", "lora_magnitude_vector")] = key
+    return Adapter(name="default", config=config, sources=sources)
+
+
+def write_adapters(adapters: Sequence[Adapter], tensors: Mapping[str, torch.Tensor], folder: Path) -> None:
+    """Write the first adapter to a folder, and the others below it; raises BadInput before it writes."""
+    used = {key for one in adapters for key in one.sources.values()}
+    if lacking := used - tensors.keys():
+        raise BadInput(f"it lacks {min(lacking)}, which its adapter needs")
+    # PEFT would lose other trained tensors, such as those of norms, but loads them into the base model.
+    others = {WRAPPER + key.removeprefix(WRAPPER): key for key in tensors.keys() - used}
+    for adapter in adapters:
+        is_first = adapter is adapters[0]
+        place = folder if is_first else folder / adapter.name
+        place.mkdir(exist_ok=True)
+        sources = others | adapter.sources if is_first else adapter.sources
+        saved = {name: tensors[key].clone() for name, key in sources.items()}
+        save_file(saved, place / "adapter_model.safetensors", metadata={"format": "pt"})
+        text = json.dumps(adapter.config, indent=2) + "\n"
+        (place / "adapter_config.json").write_text(text, encoding="utf-8")

@@ -1,0 +1,101 @@
+"""An export computes what the trained model computes."""
+
+import pytest
+import torch
+from safetensors.torch import load_file
+
+from node.learning.model.model_file import save_model
+from node.script.model import adopt
+from node.workloads.export import export_model
+from protocol.experiment.sections.learning import Model
+from tests.support.pretrained import tiny_llama
+from tests.support.rehearsal import scripted
+
+pytestmark = pytest.mark.long
+
+TARGETS = {"target_modules": ["q_proj", "v_proj"]}
+FEATURES = ["added tokens", "second adapter", "frozen part", "trained norm", "saved module"]
+NUM_TOKENS = 300
+
+
+def load_base(folder, features):
+    from transformers import AutoModelForCausalLM
+
+    network = AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
+    if "added tokens" in features:
+        network.resize_token_embeddings(NUM_TOKENS, mean_resizing=False)
+    return network
+
+
+def with_adapters(network, kind, features):
+    import peft
+
+    def config(**more):
+        if kind == "vera":
+            return peft.VeraConfig(r=4, **TARGETS, **more)
+        return peft.LoraConfig(r=2, use_dora=kind == "dora", **TARGETS, **more)
+
+    first = config(modules_to_save=["input_layernorm"] if "saved module" in features else None)
+    if kind == "add_adapter":
+        network.add_adapter(first)
+    else:
+        network = peft.get_peft_model(network, first)
+    if "second adapter" in features and kind == "add_adapter":
+        network.add_adapter(config(), "second")
+        network.set_adapter(["default", "second"])
+    elif "second adapter" in features:
+        network.add_adapter("second", config())
+        network.base_model.set_adapter(["default", "second"])
+    for name, parameter in network.named_parameters():
+        if "frozen part" in features and ("lora_A" in name or "lambda_d" in name):
+            parameter.requires_grad_(False)
+        if "trained norm" in features and name.endswith("model.norm.weight"):
+            parameter.requires_grad_()
+    return network
+
+
+def load_export(network, folder):
+    from peft import PeftModel
+
+    network = PeftModel.from_pretrained(network, folder)
+    for config in folder.glob("*/adapter_config.json"):
+        network.load_adapter(config.parent, config.parent.name)
+        network.base_model.set_adapter(list(network.peft_config))
+    return network.eval()
+
+
+@pytest.fixture(scope="module")
+def base(tmp_path_factory):
+    return tiny_llama(tmp_path_factory.mktemp("base"), tie_word_embeddings=False)
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning:peft")
+@pytest.mark.parametrize("kind", ["lora", "dora", "vera", "add_adapter"])
+@pytest.mark.parametrize("seed", range(6))
+def test_exported_adapters_give_the_trained_logits(base, tmp_path, kind, seed):
+    torch.manual_seed(seed)
+    features = {*FEATURES[seed : seed + 1], *(one for one in FEATURES if torch.rand(()) < 0.4)}
+    if "second adapter" in features:  # PEFT activates only one adapter of a saved module
+        features.discard("saved module")
+    network = with_adapters(load_base(base, features), kind, features)
+    model = adopt(network, Model())
+    model.x.add_(0.1 * torch.randn_like(model.x))
+    model.scatter_()
+    save_model(model, tmp_path / "device-0.safetensors", {})
+    export_model(scripted(), tmp_path, 0, tmp_path / "ours")
+
+    tokens = torch.tensor([[5, 9, network.config.vocab_size - 1]])
+    loaded = load_export(load_base(base, features), tmp_path / "ours")
+    torch.testing.assert_close(loaded(tokens).logits, network.eval()(tokens).logits)
+    if kind != "add_adapter":  # transformers saves only one adapter
+        network.save_pretrained(tmp_path / "theirs")
+        files = list((tmp_path / "theirs").rglob("*.safetensors"))
+        assert len(files) == len(network.peft_config)
+        for file in files:
+            theirs, ours = (
+                load_file(file),
+                load_file(tmp_path / "ours" / file.relative_to(tmp_path / "theirs")),
+            )
+            if "trained norm" in features:  # which PEFT loses
+                ours.pop("base_model.model.model.norm.weight", None)
+            torch.testing.assert_close(ours, theirs)
