@@ -67,7 +67,7 @@ class BaseCallback:
         with joining_with(TrainerFacts(None if decides else planned_steps, processor, has_checkpoint)):
             peer = self.peer = join(model, optimisers, self._file, **options)
         if num_ranks > 1 and (position := shard_record().joined):  # the trainer splits the data itself
-            shard_record().joined = Position(position.device, position.sharding)
+            shard_record().take_position(Position(position.device, position.sharding))
         self._had_run = peer._rounds is not None
         self._is_spent = peer._has_coordinator  # which ends with its run
         self._is_training, self._has_returned = True, peer.round > 0

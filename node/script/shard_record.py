@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from weakref import ref
 
 from protocol.errors import BadInput
+from protocol.host.inheritance import restore_in_children
 from protocol.host.notes import warn
 
 if TYPE_CHECKING:  # a script that runs alone does not load the settings
@@ -101,7 +102,12 @@ class ShardRecord:
                 f"{min(wrong)}: was called without the devices, seed and partition of this run; pass it the "
                 "file of hearsay.join, as file=..., or call it after hearsay.join"
             )
+        self.take_position(position)
+
+    def take_position(self, position: Position) -> None:
+        """Note the position of the script in its run, also for the workers of its data loaders."""
         self.joined = position
+        restore_in_children(_inherit_position, position)
 
     def end(self) -> None:
         """Warn if the partition of the experiment was never applied."""
@@ -117,6 +123,10 @@ class ShardRecord:
 
 
 _record = ContextVar[ShardRecord]("shard_record")
+
+
+def _inherit_position(position: Position) -> None:
+    shard_record().joined = position
 
 
 def shard_record() -> ShardRecord:

@@ -19,18 +19,22 @@ from types import ModuleType
 from protocol.components.moved_modules import has_moved, import_moved
 from protocol.host.bundled import IS_CHECKOUT, PACKAGES
 from protocol.host.custom_files import custom_files
+from protocol.host.inheritance import restore_in_children
 
 PREFIX = "hearsay_own_"
 """Prefix of the packages of folders in `sys.modules`."""
 
 _named: dict[str, Path] = {}
 """Module -> file, for files that experiments name; their names need not be those of modules."""
+_folders: set[Path] = set()
+"""The folders that have a package."""
 
 
 def import_file(file: Path) -> ModuleType:
     """Import a file, once."""
     name = f"{_package(file.parent)}.{file.stem.replace('.', ' ')}"
     _named[name] = file
+    _pass_on_packages()
     return import_module(name)
 
 
@@ -109,7 +113,22 @@ def _package(folder: Path) -> str:
     sys.modules.setdefault(spec.name, module_from_spec(spec))
     if _Finder not in sys.meta_path:
         sys.meta_path.insert(0, _Finder)
+    _folders.add(folder)
+    _pass_on_packages()
     return spec.name
+
+
+def _pass_on_packages() -> None:
+    # Copies, since another thread may import a file while they are pickled.
+    restore_in_children(_inherit_packages, ({*_folders}, {**_named}))
+
+
+def _inherit_packages(known: tuple[set[Path], dict[str, Path]]) -> None:
+    """Let a child process unpickle the classes of the user's files that its parent has imported."""
+    folders, named = known
+    _named.update(named)
+    for folder in folders:
+        _package(folder)
 
 
 def _import(
