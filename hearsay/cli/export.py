@@ -63,8 +63,8 @@ def export(
 
     Writes the tables `rounds` (one row per device and round), `devices` (one row per device), `links` (one
     row per direction of a link) and, if test rows belong to clients, `clients` (one row per client). Each
-    begins with the run ID, the swept settings, and other settings that differ between the runs. Earlier
-    exports are replaced, but no other files.
+    begins with the run ID, the swept settings, and other settings that differ between the runs. An
+    existing file with other contents moves to `.replaced/`.
 
     Example: hearsay export runs/power --format parquet
     """

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from protocol.components.objects import ARGUMENTS, UNKNOWN, Header, Snapshot, read_header
+from protocol.components.objects import ARGUMENTS, PYTHON, UNKNOWN, Header, Snapshot, read_header
 from protocol.errors import BadInput
 from protocol.host.notes import note
 
@@ -21,13 +21,18 @@ class Replacements:
         self._stored: dict[str, Header] = {}
         self._successors: dict[str, str] = {}
         """File name of a stored object -> that of the object in its place."""
+        self._earlier_successors: dict[str, str] = {}
+        """The same for objects with which earlier calls have trained, in this version of Python."""
 
     def expect(self, files: Iterable[Path]) -> None:
         """Set the object files of the runs to which the next objects belong."""
         self._stored = {}
-        for name, file in {file.name: file for file in files}.items():
+        self._earlier_successors = {}
+        for file in files:
             with suppress(BadInput):  # it is damaged, which loading reports
-                self._stored[name] = read_header(file)
+                self._stored[file.name] = header = read_header(file)
+                if header.own_file and header.python == PYTHON:
+                    self._earlier_successors[file.name] = header.own_file
 
     def place(self, file: str, snapshot: Snapshot) -> tuple[str, Snapshot]:
         """Return the file name and the snapshot under which an object continues; raises BadInput."""
@@ -35,11 +40,13 @@ class Replacements:
         if stored is None:
             return file, snapshot
         self._successors[stored] = file
-        header = snapshot.header.model_copy(update={"hashed_by": UNKNOWN})
-        note(
-            f"note: {ARGUMENTS.get(header.key, header.key)}: {header.name} takes the place of {stored} "
-            "without a comparison, since hashes depend on the version of Python; it must be the same object"
-        )
+        header = snapshot.header.model_copy(update={"hashed_by": UNKNOWN, "own_file": file})
+        if stored not in self._earlier_successors:
+            note(
+                f"note: {ARGUMENTS.get(header.key, header.key)}: {header.name} takes the place of {stored} "
+                "without a comparison, since hashes depend on the version of Python; it must be the same "
+                "object"
+            )
         return stored, replace(snapshot, header=header)
 
     def _predecessor(self, file: str, header: Header) -> str | None:
@@ -49,6 +56,7 @@ class Replacements:
             name
             for name, one in self._stored.items()
             if one.has_foreign_hash and (one.key, one.name) == (header.key, header.name)
+            if self._earlier_successors.get(name, file) == file
         ]
         if not alike:  # a new run of a study gets the name that its other runs have
             return next((name for name, successor in self._successors.items() if successor == file), None)

@@ -62,6 +62,8 @@ class Header(BaseModel):
     """Source of its functions by file and line number, for tracebacks."""
     hashed_by: str = Field(default_factory=lambda fields: UNKNOWN if fields.get("lines") else "")
     """Version whose bytecode the hash covers, including that of withheld values; empty if it covers none."""
+    own_file: str = ""
+    """If the object has taken the file name of another one: the name that its own hash has given it."""
 
     @property
     def has_foreign_bytecode(self) -> bool:

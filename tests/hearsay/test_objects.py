@@ -504,6 +504,22 @@ def test_only_objects_of_another_python_are_replaced(stored, tmp_path, key, sour
     assert name(1) == first == name(2)
 
 
+def test_an_object_that_has_replaced_another_is_compared_from_then_on(stored, tmp_path):
+    def name(number, run=None):
+        with Objects.open() as objects:
+            objects.continue_in(tmp_path, ".", "*")
+            file = Path(objects.name(cell(f"def part(): return {number}"), "model.kind").rpartition(":")[0])
+            if run:
+                (tmp_path / run).mkdir()
+                (tmp_path / run / file.name).write_bytes(file.read_bytes())
+            return file.name
+
+    first = stored(cell("def part(): return 1"))[0].name
+    as_of_python_311(tmp_path)
+    assert name(2, "next-seed") == first
+    assert name(2) == first != name(3)
+
+
 def test_objects_of_one_name_are_not_matched_by_chance(stored, tmp_path):
     stored(lambda: 1)
     as_of_python_311(tmp_path)

@@ -1,33 +1,27 @@
 """Writes the tables of runs and sweeps to files: `rounds`, `devices`, `links` and `clients`."""
 
-import os
+import filecmp
 from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
-from pandas import DataFrame, read_csv
+from pandas import DataFrame
 from pandas.api.types import infer_dtype
 
 from hearsay.sweeps.analysis.frames import read_frames
 from protocol.errors import BadInput, nearest
 from protocol.host.extras import needs
-from protocol.host.storage.files import atomic_file
+from protocol.host.notes import note
+from protocol.host.storage.files import atomic_file, set_aside
 from protocol.host.storage.spreadsheet import as_cell
 
 FORMATS = ("csv", "parquet")
-_OWN_COLUMNS = {
-    "rounds": {"run", "device", "round", "local_steps", "air_s", "bytes_sent"},
-    "devices": {"run", "device", "num_samples", "num_rounds", "air_s"},
-    "links": {"run", "sender", "receiver", "packets_sent", "frames_missing"},
-    "clients": {"run", "client", "device", "num_samples", "num_test"},
-}
-"""The columns by which an earlier export differs from a user's file of the same name."""
 
 
 def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[Path]:
     """Write the tables of runs and sweeps to out, by default the only folder; return the files.
 
-    Only earlier exports are replaced. Raises BadInput.
+    A file that differs from its new table is kept in `.replaced`. Raises BadInput.
     """
     if form not in FORMATS:
         raise BadInput(f"--format {form}: no such format; {nearest(form, FORMATS)}")
@@ -38,9 +32,6 @@ def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[P
     out, frames = out or folders[0], read_frames(folders)
     tables = {name: frame for name, frame in vars(frames).items() if name != "clients" or len(frame)}
     files = [out / f"{name}.{form}" for name in tables]
-    for file in files:
-        if os.path.lexists(file) and not _is_export(file):
-            raise BadInput(f"{file}: exists and is not an earlier export; name another folder with --out")
     try:
         out.mkdir(parents=True, exist_ok=True)
         for file, frame in zip(files, tables.values(), strict=True):
@@ -50,23 +41,11 @@ def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[P
                 else:  # a column has one type there, and local_steps may be 5 or adaptive
                     mixed = [name for name in frame if infer_dtype(frame[name]).startswith("mixed")]
                     frame.astype(dict.fromkeys(mixed, "string")).to_parquet(draft, index=False)
+                if file.exists() and not filecmp.cmp(file, draft, shallow=False):
+                    note(f"note: the earlier {file.name} is kept as {set_aside(file, out)}")
     except OSError as error:
         raise BadInput(f"--out {out}: cannot be written ({error.strerror})") from error
     return files
-
-
-def _is_export(file: Path) -> bool:
-    """Return whether a file has the columns of the exported table of its name."""
-    try:
-        if file.suffix == ".csv":
-            columns = list(read_csv(file, nrows=0))
-        else:
-            from pyarrow.parquet import read_schema
-
-            columns = read_schema(file).names
-    except OSError, ValueError:
-        return False
-    return _OWN_COLUMNS[file.stem].issubset(columns)
 
 
 def as_cells(frame: DataFrame) -> DataFrame:

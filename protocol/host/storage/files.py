@@ -7,10 +7,12 @@ import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from itertools import count
 from pathlib import Path
 from stat import S_ISREG
 
 from protocol.errors import BadInput
+from protocol.host.storage.run_files import REPLACED
 
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
 """Errors of a file system without locks, such as Lustre unless it is mounted with `flock`."""
@@ -41,6 +43,14 @@ def atomic_file(file: Path, *, flushed: bool = False) -> Iterator[Path]:
             flush(file.parent)
     finally:
         draft.unlink(missing_ok=True)
+
+
+def set_aside(path: Path, home: Path) -> Path:
+    """Move a file or folder to the first `home/.replaced/N/` that has none of its name; return its path."""
+    places = (home / REPLACED / str(number) / path.name for number in count(1))
+    place = next(one for one in places if not one.exists(follow_symlinks=False))
+    place.parent.mkdir(parents=True, exist_ok=True)
+    return path.rename(place)
 
 
 def is_file(path: Path) -> bool:

@@ -53,20 +53,17 @@ def test_column_of_words_and_numbers(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("form", ["csv", "parquet"])
 @pytest.mark.parametrize("name", ["rounds", "devices", "links"])
-def test_only_earlier_exports_are_replaced(tmp_path, name, form):
+def test_an_export_keeps_each_differing_file(tmp_path, name, form):
     run, file = tmp_path / "run", tmp_path / f"{name}.{form}"
     write_run(run, [STARTED])
-    own_results = getattr(pd.DataFrame({"run": ["a"], "device": [0], "round": [1]}), f"to_{form}")(
-        index=False
-    )
-    for content in (b"", b"0,1\n1,2\n", b'"\xff\x00', own_results.encode() if form == "csv" else own_results):
-        file.write_bytes(content)
-        with pytest.raises(BadInput, match=f"{file.name}: exists and is not an earlier export"):
-            write_tables([run], form, tmp_path)
-        assert (set(tmp_path.iterdir()), file.read_bytes()) == ({run, file}, content)
-
-    file.unlink()
     write_tables([run], form, tmp_path)
+    contents = [b"", b'"\xff\x00', file.read_bytes() + b"an added row\n"]
+    for content in contents:
+        file.write_bytes(content)
+        write_tables([run], form, tmp_path)
+        write_tables([run], form, tmp_path)
+    assert [one.read_bytes() for one in sorted(tmp_path.glob(".replaced/*/*"))] == contents
+
     write_run(run, [STARTED, *rounds_of([0])])
     for _ in range(2):
         rounds, *_ = write_tables([run], form, tmp_path)

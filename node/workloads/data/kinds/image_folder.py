@@ -1,5 +1,6 @@
 """A folder of images with a subfolder for each class; an image is decoded when a batch needs it."""
 
+import os
 from hashlib import file_digest
 from pathlib import Path
 
@@ -7,7 +8,7 @@ from node.workloads.data.image_reader import ImageReader, unreadable_image
 from node.workloads.data.reader import Found, fingerprint
 from node.workloads.pretrained.processor import Fit
 from protocol.dataset import USE_A_FUNCTION
-from protocol.errors import BadInput
+from protocol.errors import BadInput, QuotingInput
 from protocol.experiment.sections.learning import Data
 from protocol.host.progress import report_progress
 
@@ -43,10 +44,15 @@ def find_images(data: Data, fit: Fit | None = None, *, is_own: bool) -> Found:
 def split_folders(data: Data) -> tuple[Path, Path | None]:
     """Return where the training set is, and the test set if there is one; raises BadInput."""
     for key, file in (("data.file", data.file), ("data.test_file", data.test_file)):
-        if file and not Path(file).exists():
-            raise BadInput(f"{key} = {file}: there is no such file or folder")
+        try:
+            Path(file).stat()
+        except FileNotFoundError, NotADirectoryError:
+            raise BadInput(f"{key} = {file}: there is no such file or folder") from None
+        except OSError as error:
+            raise BadInput(f"{key} = {file}: cannot be read ({error.strerror}); grant access") from None
     root, given = Path(data.file), Path(data.test_file) if data.test_file else None
-    inner = {one.name.lower(): one for one in root.glob("*") if one.is_dir() and _is_visible(one.name)}
+    entries = _entries(root) if root.is_dir() else {}
+    inner = {one.name.lower(): one for one, is_folder in entries.items() if is_folder}
     train, test = (next((inner[name] for name in names if name in inner), None) for names in (TRAIN, TEST))
     if train is None or (test is None and len(inner) > 1):  # "train" is also a class of vehicles
         return root, given
@@ -55,12 +61,22 @@ def split_folders(data: Data) -> tuple[Path, Path | None]:
 
 def files_below(folder: Path) -> list[Path]:
     """Return the files below a folder that are not hidden, in the same order on every host."""
-    inner = [one for one in sorted(folder.glob("*")) if _is_visible(one.name)]
-    return [file for one in inner for file in (files_below(one) if one.is_dir() else [one])]
+    entries = sorted(_entries(folder).items())
+    return [file for one, is_folder in entries for file in (files_below(one) if is_folder else [one])]
 
 
-def _is_visible(name: str) -> bool:
-    return not name.startswith((".", "__MACOSX"))
+def _entries(folder: Path) -> dict[Path, bool]:
+    """Return the visible paths in a folder, and whether each is a folder; raises BadInput.
+
+    `Path.glob` and `Path.is_dir` would take a folder that cannot be read for an empty one, or for a file.
+    """
+    try:
+        with os.scandir(folder) as found:
+            return {Path(one): one.is_dir() for one in found if not one.name.startswith((".", "__MACOSX"))}
+    except OSError as error:
+        message = f"{error.filename}: cannot be read ({error.strerror}); grant access, or move it away"
+        # The name of a folder is that of a class, or of a person.
+        raise QuotingInput(message, "a folder of data cannot be read") from None
 
 
 class _Folder:
