@@ -4,12 +4,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coordinator.results.folder.run_folder import has_run
-from coordinator.results.history.history import history
+from coordinator.results.history.history import History, history
 from coordinator.results.log.event_log import read_events
 from protocol.errors import BadInput
 from protocol.experiment.base.limits import MAX_ROUNDS
-from protocol.experiment.cycles import FLOPS_PER_PARAMETER
+from protocol.experiment.cycles import FLOPS_PER_PARAMETER, needs_flops
 from protocol.experiment.experiment import Experiment
+from protocol.radio.hardware import hardware
+from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import Description
 
 USUAL_ROUNDS = 100
@@ -23,6 +25,8 @@ class ScriptSize:
     num_parameters: int
     rounds: int = USUAL_ROUNDS
     num_statistics: int = 0
+    flops_per_step: float = 0.0
+    """The mean operations of a local step that an earlier run has counted; 0 if there are none."""
 
     def __post_init__(self) -> None:
         """Raise BadInput for numbers that no run has."""
@@ -39,7 +43,9 @@ class ScriptSize:
         if not has_run(folder):
             raise BadInput(f"--from {folder}: not the folder of a run; name one, as in runs/NAME")
         run = history(read_events(folder))
-        return cls(run.started.num_parameters, max(run.num_rounds, 1), run.started.num_statistics)
+        flops_per_step = _counted_flops_per_step(run, stored_experiment(folder))
+        started = run.started
+        return cls(started.num_parameters, max(run.num_rounds, 1), started.num_statistics, flops_per_step)
 
     def describe(self, experiment: Experiment) -> Description:
         """Return the description of a model of this size, with full batches; raises BadInput."""
@@ -48,13 +54,23 @@ class ScriptSize:
                 "codec.parameters: a frame then depends on the tensors of the script's model; leave it out, "
                 "and plan with the parameters of one frame"
             )
+        counted = self.flops_per_step / experiment.training.batch_size
         return Description(
             num_parameters=self.num_parameters,
             num_exchanged=self.num_parameters,
             num_statistics=self.num_statistics,
             parameters_norm_sq=0.0,
-            flops_per_sample=FLOPS_PER_PARAMETER * self.num_parameters,
+            flops_per_sample=counted or FLOPS_PER_PARAMETER * self.num_parameters,
             num_train=0,
             num_test=0,
             samples_per_class=((experiment.training.batch_size,),) * experiment.devices,
         )
+
+
+def _counted_flops_per_step(run: History, experiment: Experiment) -> float:
+    """Return the operations for which a run has charged its computing time; 0 if it has counted none."""
+    num_steps = sum(one.local_steps or 0 for one in run.devices)
+    if not (num_steps and needs_flops(experiment) and experiment.device.compute == "modelled"):
+        return 0.0
+    cycles = sum(one.compute_air_s * hardware(experiment, k).cpu_hz for k, one in enumerate(run.devices))
+    return cycles * experiment.device.flops_per_cycle / num_steps

@@ -21,7 +21,9 @@ def estimate_flops(module: torch.nn.Module) -> float:
 def count_flops(work: Callable[[], object]) -> int:
     """Return the operations of a call, by torch's counter."""
     counter = create_counter()
-    with counter if "torch._dynamo" in sys.modules else _WithoutCompiler(counter):
+    # The counter itself would also track modules, which fails if a step calls `torch.autograd.grad`.
+    mode: Any = _FlopCounterMode if "torch._dynamo" in sys.modules else _WithoutCompiler
+    with mode(counter):
         work()
     return int(counter.get_total_flops())
 
