@@ -10,7 +10,7 @@
 # make test-host-cuda  those of them that need no nccl, on GPUs that the CPU emulates; needs g++
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
 # make check      formatter, linter, types, import contracts, Dockerfile, scripts of the page
-# make simulate   1,000 seeded plans of faults in one process: up to 15 minutes
+# make simulate   1,000 seeded plans of faults without real processes: 15 minutes on two cores
 # make chaos      240 random plans of faults, which no run may hang or lose results in: an hour
 # make reproduce  the quick pages of the papers that need no download, in runs/: minutes on two cores
 # make methods    the table of all methods, and five of them as docs/figures/methods.png: seven minutes
@@ -56,7 +56,7 @@ GPU_TESTS = -m gpu -rfEs $(shell grep -rlF --include='test_*.py' mark.gpu tests 
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-all test-share test-files next-share test-durations test-release test-gpu test-host-cuda test-versions check simulate chaos reproduce methods picture docs bench flower peers extras clean
+.PHONY: demo test test-all test-share test-files next-share test-durations test-release test-gpu test-host-cuda test-versions check simulate simulate-plans simulate-workers chaos reproduce methods picture docs bench flower peers extras clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -110,8 +110,14 @@ check: $(VENV)/dev.installed
 	DENO_NO_UPDATE_CHECK=1 $(BIN)/deno fmt --check
 	DENO_NO_UPDATE_CHECK=1 $(BIN)/deno lint
 
+# Each simulation occupies one core.
 simulate: $(VENV)/dev.installed
+	$(MAKE) --jobs 2 --keep-going simulate-plans simulate-workers
+
+simulate-plans:
 	$(BIN)/python -m tests.simulation --plans 1000
+
+simulate-workers:
 	$(BIN)/python -m tests.simulation --plans 100 --sleeping
 	$(BIN)/python -m tests.simulation --plans 100 --accidents
 
