@@ -8,9 +8,8 @@ from coordinator.results.history.history import History, history
 from coordinator.results.log.event_log import read_events
 from protocol.errors import BadInput
 from protocol.experiment.base.limits import MAX_ROUNDS
-from protocol.experiment.cycles import FLOPS_PER_PARAMETER, needs_flops
+from protocol.experiment.cycles import FLOPS_PER_PARAMETER
 from protocol.experiment.experiment import Experiment
-from protocol.radio.hardware import hardware
 from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import Description
 
@@ -68,9 +67,7 @@ class ScriptSize:
 
 
 def _counted_flops_per_step(run: History, experiment: Experiment) -> float:
-    """Return the operations for which a run has charged its computing time; 0 if it has counted none."""
-    num_steps = sum(one.local_steps or 0 for one in run.devices)
-    if not (num_steps and needs_flops(experiment) and experiment.device.compute == "modelled"):
-        return 0.0
-    cycles = sum(one.compute_air_s * hardware(experiment, k).cpu_hz for k, one in enumerate(run.devices))
-    return cycles * experiment.device.flops_per_cycle / num_steps
+    """Return the mean operations of the local steps of a run; 0 if it has counted none."""
+    counted = [one for one in run.devices if one.counted_cycles]
+    num_steps = sum(one.local_steps or 0 for one in counted)
+    return sum(one.counted_cycles for one in counted) * experiment.device.flops_per_cycle / max(num_steps, 1)

@@ -54,6 +54,7 @@ from node.workloads.tasks import create_task, introduce, score_of
 from node.workloads.trained import build_model, build_untrained, find_custom_components
 from node.workloads.trial import try_step
 from protocol.data.schema import Schema
+from protocol.data.spelling import listed
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput
 from protocol.experiment.cycles import with_flops
@@ -207,9 +208,13 @@ def _load_model(session: Session[Supervisor], welcome: Welcome, schema: Schema) 
             if earlier and not welcome.data_before and not welcome.is_running:
                 require_same_encoding(experiment, schema, next(iter(earlier)).parent)
             model = build_model(experiment, schema, device, earlier)
-    if model.lost_tie and not (welcome.num_parameters or experiment.is_evaluation):
-        raise BadInput(f"model: {model.lost_tie}")
-    model = as_begun(model, experiment.model, welcome.num_parameters)
+    if model.tied and not (welcome.num_parameters or experiment.is_evaluation):  # stored runs go on
+        raise BadInput(
+            f"model: distinct tensors share their memory, but would be trained apart: "
+            f"{listed(sorted(model.tied))}; give the layers the same nn.Parameter, or compute one from the "
+            "other in forward"
+        )
+    model = as_begun(model, welcome.num_parameters)
     if needs_parameters and model.frozen.hash:  # the earlier run may have trained them
         raise BadInput(
             f"model.start_from = {experiment.model.start_from}: device {device} lacks its model, and "

@@ -150,6 +150,7 @@ class Reporter:
                 round=round_,
                 loss=trained.loss if trained else None,
                 local_steps=trained.local_steps if trained else 0,
+                counted_cycles=(trained and trained.cycles) or 0.0,
                 client=learned.client,
                 metrics=metrics,
                 classes=self._classes(metrics, is_last=is_last),

@@ -11,7 +11,6 @@ from torch.nn.parameter import is_lazy
 from torch.utils import dlpack
 
 from node.host.tensor_bytes import BUCKET_BYTES, TensorBytes
-from node.learning.model.aliases import untied_by_averaging
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.frozen import Frozen
 from node.learning.model.names import WRAPPERS, parallel_wrappers, state_dict_names
@@ -148,7 +147,7 @@ class ScriptModel(FlatModel):
         return view.is_cpu
 
     def _stays_apart(self, name: str) -> bool:
-        return self._is_separate
+        return self._is_separate or name in self.tied  # a move would end the tie
 
     def scatter_(self) -> None:
         """End an exchange: the shared tensors get the values of x."""
@@ -298,8 +297,6 @@ def adopt(
             f"hearsay.join: {wrong[0]} has the type {tensors[wrong[0]].dtype}, which cannot be averaged; use "
             f"real numbers, or name it in model.local"
         )
-    if lost_tie := untied_by_averaging(tensors, {*roles.shared}):
-        raise BadInput(f"hearsay.join: {lost_tie}")
     return kind(module, roles, optimiser_state or OptimiserState())
 
 

@@ -148,6 +148,7 @@ def build_untrained(experiment: Experiment, schema: Schema, device: int = 0) -> 
         seed=experiment.seed,
         sample_dtype=torch.int64 if form.dtype == "int64" and not schema.integer_scaling else torch.float32,
         example=example if form.dtype == "other" else None,
+        keeps_frozen_statistics=schema.keeps_frozen_statistics,
     )
     is_scaled = experiment.scales_labels and schema.label_scaling  # an earlier run's schema may lack it
     return with_label_scaling(model, experiment, schema) if is_scaled else model

@@ -97,6 +97,7 @@ def declared_schema(dictionary: Dictionary, experiment: Experiment) -> Schema:
         output_names=tuple(one.name for one in labels) if len(labels) > 1 else (),
         notes=(*_notes(dictionary, features, data), f"labels: {code.meaning}"),
         finds_stray_quotes=True,
+        keeps_frozen_statistics=True,
         decoding_version=data.decoding_version,
         dictionary=dictionary,
         encoder=EncoderUse(kind="hashing", texts=texts, size=NUM_HASHES) if texts else None,

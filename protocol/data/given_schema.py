@@ -55,7 +55,8 @@ def read_given_schema(experiment: Experiment) -> Schema:
         raise BadInput(f"{where}: {fault}")
     notes = ("columns and classes: as in data.schema_from",)
     # The new run reads its tables by its own settings.
-    return schema.model_copy(update={"notes": notes, "warnings": (), "decoding_version": DECODING_VERSION})
+    current = {"decoding_version": DECODING_VERSION, "keeps_frozen_statistics": True}
+    return schema.model_copy(update={"notes": notes, "warnings": (), **current})
 
 
 def read_dictionary(file: Path) -> Dictionary:

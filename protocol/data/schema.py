@@ -128,6 +128,8 @@ class Schema(Record):
     """None without decoded images, and in runs of release 0.3, which keep their way of decoding them."""
     finds_stray_quotes: bool = False
     """False in runs of release 0.3, which read each quotation mark in a table as a quote."""
+    keeps_frozen_statistics: bool = False
+    """False in runs up to release 0.11, which train all statistics of a model in evaluation mode."""
     decoding_version: int = 1
     """The `data.decoding_version` with which the run began."""
     integer_scaling: tuple[float, float] | None = None
@@ -228,6 +230,7 @@ def agree(
         pretrained=pretrained,
         pixels=pixels,
         finds_stray_quotes=True,
+        keeps_frozen_statistics=True,
         decoding_version=data.decoding_version,
         integer_scaling=scaling,
         max_deviations=max_deviations,

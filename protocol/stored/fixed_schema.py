@@ -45,6 +45,7 @@ def _named_schema(experiment: Experiment) -> Schema | None:
         "warnings": (),
         "decoding_version": data.decoding_version,
         "finds_stray_quotes": True,
+        "keeps_frozen_statistics": True,
     }
     return schema.model_copy(update=changes)
 

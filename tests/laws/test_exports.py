@@ -8,7 +8,7 @@ from node.learning.model.model_file import save_model
 from node.script.model import adopt
 from node.workloads.export import export_model
 from protocol.experiment.sections.learning import Model
-from tests.support.pretrained import tiny_llama
+from tests.support.pretrained import tiny_for_images, tiny_llama
 from tests.support.rehearsal import scripted
 
 pytestmark = pytest.mark.long
@@ -99,3 +99,32 @@ def test_exported_adapters_give_the_trained_logits(base, tmp_path, kind, seed):
             if "trained norm" in features:  # which PEFT loses
                 ours.pop("base_model.model.model.norm.weight", None)
             torch.testing.assert_close(ours, theirs)
+
+
+@pytest.mark.parametrize("kind", ["vit", "llama"])
+def test_a_model_of_the_hub_is_described_without_the_network(tmp_path, monkeypatch, kind):
+    import peft
+    from transformers import AutoModel
+
+    snapshot = tmp_path / "hub/models--owner--model/snapshots" / ("0" * 40)
+    tiny_for_images(snapshot, kind) if kind == "vit" else tiny_llama(snapshot)
+    (snapshot.parents[1] / "refs").mkdir()
+    (snapshot.parents[1] / "refs/main").write_text(snapshot.name)
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
+    monkeypatch.setattr("peft.utils.save_and_load.check_file_exists_on_hf_hub", None)
+    network = AutoModel.from_pretrained("owner/model", local_files_only=True)
+    if kind == "llama":
+        network.resize_token_embeddings(NUM_TOKENS, mean_resizing=False)
+    model = adopt(peft.get_peft_model(network, peft.LoraConfig(target_modules="all-linear")), Model())
+    assert '"sources"' in model.describe()["pretrained"]
+    assert any("embed_tokens" in name for name in model.state()) == (kind == "llama")
+
+
+def test_a_method_that_computes_what_it_saves_is_exported_with_a_warning(base, tmp_path, capsys):
+    import peft
+
+    network = peft.get_peft_model(load_base(base, ()), peft.ShiraConfig(r=2, **TARGETS))
+    save_model(adopt(network, Model()), tmp_path / "device-0.safetensors", {})
+    export_model(scripted(), tmp_path, 0, tmp_path / "ours")
+    assert load_file(tmp_path / "ours/adapter_model.safetensors")
+    assert "warning: " in capsys.readouterr().err

@@ -9,13 +9,17 @@ from safetensors.torch import load_file
 from torch import nn
 
 from node.learning.model.aliases import find_aliases
-from node.learning.model.flat_model import as_begun, flatten
+from node.learning.model.flat_model import flatten
 from node.learning.model.model_file import save_model
 from node.script.model import adopt
+from node.workloads.data.datasets import open_data
 from node.workloads.pretrained.build import build_pretrained
 from node.workloads.pretrained.network import causal_model
 from node.workloads.pretrained.texts import model_limit
-from protocol.errors import EXIT_BAD_INPUT, BadInput
+from node.workloads.trained import build_untrained
+from protocol.data.schema import Schema, agree
+from protocol.errors import EXIT_BAD_INPUT
+from protocol.experiment.files.resolve import parse
 from protocol.experiment.sections.learning import Model
 from tests.support.pretrained import SIZES, save_tokenizer
 from tests.support.rehearsal import experiment_of
@@ -43,11 +47,22 @@ def test_a_frozen_block_without_statistics_keeps_its_dropout_in_a_loaded_model()
     assert block[1].training
 
 
-def test_a_run_that_has_begun_with_the_statistics_of_a_frozen_part_ends_with_them():
-    model = flatten(with_backbone(is_loaded=True, is_frozen=True), Model())
-    with pytest.raises(BadInput, match=r"^model: "):
-        as_begun(model, Model(), len(model.x) + 1)
-    assert "0.1.running_mean" in as_begun(model, Model(), len(model.x) + 8).roles.statistics
+LOADED = """\
+from torch import nn
+
+def build(num_classes):
+    backbone = nn.Sequential(nn.Flatten(), nn.BatchNorm1d(64)).requires_grad_(False)
+    return nn.Sequential(backbone, nn.Linear(64, num_classes)).eval()
+"""
+
+
+def test_a_run_of_an_earlier_release_ends_with_the_statistics_that_it_has_shared(tmp_path):
+    (tmp_path / "net.py").write_text(LOADED)
+    experiment = parse({"model": {"kind": f"{tmp_path}/net.py:build"}}, source="")
+    schema = agree([open_data(experiment, "classes", 0).summary], experiment.data)
+    earlier = Schema.model_validate(schema.model_dump(exclude={"keeps_frozen_statistics"}))
+    assert not build_untrained(experiment, schema, 0).roles.statistics
+    assert build_untrained(experiment, earlier, 0).roles.statistics
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -71,14 +86,18 @@ TIES = {
 
 
 @pytest.mark.parametrize("tie", TIES)
-def test_a_script_whose_weights_would_be_untied_is_refused(tie):
+def test_the_weights_of_a_script_stay_tied(tie):
     module = nn.Sequential(nn.Linear(3, 3), nn.Linear(3, 3))
     module[1].weight = TIES[tie](module[0].weight)
-    with pytest.raises(BadInput, match=r"[01]\.weight"):
-        adopt(module, Model())
-    module[1].weight = module[0].weight
-    adopt(module, Model())
-    assert module[1].weight is module[0].weight
+    model = adopt(module, Model())
+    for _ in range(2):
+        module[0].weight.data.add_(1)
+        model.gather_()
+        expected = module[0].weight.detach() / 2
+        model.x.mul_(0.5)
+        model.scatter_()
+        assert torch.equal(module[0].weight, expected)
+        assert torch.equal(module[1].weight, TIES[tie](expected))
 
 
 TIED = """\

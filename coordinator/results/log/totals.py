@@ -118,6 +118,7 @@ class DeviceTotals:
     last_mixed_round: int = -1
     """Last round in which values of other devices entered its model."""
     local_steps: int | None = 0
+    counted_cycles: float = 0.0
     bytes_sent: int = 0
     counted_bytes: int = 0
     """The sum of `RoundCost.tx_bytes` over the rounds that have it."""
@@ -224,6 +225,7 @@ class DeviceTotals:
         """Add the fields that reports and totals have in common."""
         so_far, more = self.local_steps, rounds.local_steps
         self.local_steps = None if so_far is None or more is None else so_far + more
+        self.counted_cycles += rounds.counted_cycles
         self.bytes_sent += rounds.bytes_sent
         self.deadlines_missed += rounds.deadlines_missed
         self.values_out_of_range += rounds.values_out_of_range

@@ -19,16 +19,9 @@ def find_aliases(tensors: Mapping[str, torch.Tensor]) -> Iterator[str]:
             yield from _overlapping(group)
 
 
-def untied_by_averaging(tensors: Mapping[str, torch.Tensor], shared: Collection[str]) -> str:
-    """Return a refusal if moving the shared tensors into one vector would end a tie; otherwise nothing."""
-    others_first = dict(sorted(tensors.items(), key=lambda item: item[0] in shared))
-    name = next((one for one in find_aliases(others_first) if one in shared), None)
-    if name is None:
-        return ""
-    return (
-        f"{name} shares its memory with another tensor, and would be trained apart from it; give both layers "
-        "the same nn.Parameter, or compute one from the other in forward"
-    )
+def find_tied(tensors: Mapping[str, torch.Tensor]) -> set[str]:
+    """Return the names of all tensors that have an element in common with another one."""
+    return {*find_aliases(tensors), *find_aliases(dict(reversed([*tensors.items()])))}
 
 
 def _are_consecutive(tensors: Collection[torch.Tensor]) -> bool:

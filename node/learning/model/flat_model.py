@@ -17,7 +17,7 @@ import torch
 from torch import nn
 
 from node.host.tensor_bytes import TensorBytes
-from node.learning.model.aliases import untied_by_averaging
+from node.learning.model.aliases import find_tied
 from node.learning.model.frozen import Frozen
 from node.learning.model.modes import begin_training_
 from node.learning.model.roles import Roles, find_roles, is_variance, named_tensors
@@ -50,8 +50,8 @@ class FlatModel:
         """Tensors that were personalised in the run of `model.start_from`, and are still not averaged."""
         self.no_longer_personalised = frozenset[str]()
         """Tensors in x that have kept their personalised values of that run."""
-        self.lost_tie = untied_by_averaging(named_tensors(module), {*self.roles.shared})
-        """Why no new run may train this model, whose stored runs must still load; otherwise empty."""
+        self.tied = find_tied(named_tensors(module)).intersection(self.roles.shared)
+        """The shared tensors that the module has created in the memory of another tensor."""
         self._move_into(x)
 
     def _shapes_in_x(self, tensors: Mapping[str, torch.Tensor]) -> dict[str, torch.Size]:
@@ -286,27 +286,21 @@ def flatten(
     return FlatModel(module, x, roles, saves_frozen=saves_frozen)
 
 
-def as_begun(model: FlatModel, settings: Model, num_values: int) -> FlatModel:
+def as_begun(model: FlatModel, num_values: int) -> FlatModel:
     """Return the model for a run whose x has this length; 0: a new run. Raises BadInput if it has none.
 
-    Runs of earlier releases end with the tensors in x with which they have begun.
+    Runs of format 2 have frozen parameters in x, and so in their corrections and frames. They end that way.
     """
     if num_values in (0, len(model.x)):
         return model
-    module, roles = model.module, model.roles
-    parameters = dict(module.named_parameters())
-    if num_values == sum(p.numel() for p in parameters.values()):  # format 2 has frozen parameters in x
-        roles = Roles(tuple(parameters), local=tuple(name for name, _ in module.named_buffers()))
-        return FlatModel(module, model.x.new_empty(num_values), roles)
-    # Up to format 11, all statistics were learned if the whole model had arrived in evaluation mode.
-    changing = roles.shared + roles.local
-    earlier = flatten(module.train(), settings, changing=changing, saves_frozen=model.saves_frozen)
-    if num_values != len(earlier.x):
+    parameters = dict(model.module.named_parameters())
+    if num_values != sum(p.numel() for p in parameters.values()):
         raise BadInput(
             f"model: shares {len(model.x):,} values, but the run has shared {num_values:,} so far; undo the "
             "change to the model"
         )
-    return earlier
+    roles = Roles(tuple(parameters), local=tuple(name for name, _ in model.module.named_buffers()))
+    return FlatModel(model.module, model.x.new_empty(num_values), roles)
 
 
 class SelfInitialising(nn.Module, ABC):

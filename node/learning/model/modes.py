@@ -13,9 +13,10 @@ def tracks_statistics(layer: nn.Module) -> bool:
     return layer.training and bool(getattr(layer, "track_running_stats", False))
 
 
-def begin_training_(module: nn.Module) -> None:
+def begin_training_(module: nn.Module, *, keeps_frozen_statistics: bool = True) -> None:
     """Switch to training mode, except for the parts that the user has fixed in evaluation mode."""
-    fixed = [part for layer in module.modules() for part in layer.children() if _is_fixed(part, layer)]
+    parents = [layer for layer in module.modules() if layer.training or keeps_frozen_statistics]
+    fixed = [part for layer in parents for part in layer.children() if _is_fixed(part, layer)]
     module.train()
     for part in fixed:
         part.eval()

@@ -46,14 +46,16 @@ def build(
     seed: int,
     sample_dtype: torch.dtype = torch.float32,
     example: Callable[[], Inputs] | None = None,
+    keeps_frozen_statistics: bool = True,
 ) -> FlatModel:
     """Build a model; with the same seed, all devices start from the same parameters.
 
     example: returns inputs that are no single tensor. Raises BadInput if the model cannot take them.
+    keeps_frozen_statistics: as in `Schema`.
     """
     if is_custom(model.kind):
         example = example or (lambda: torch.ones(2, *sample_shape, dtype=sample_dtype))
-        return _build_custom(model, sample_shape, num_outputs, example, seed=seed)
+        return _build_custom(model, sample_shape, num_outputs, example, seed, keeps_frozen_statistics)
     if example:
         raise BadInput(
             f"model.kind = {model.kind}: takes one tensor, and samples have several; use a custom model"
@@ -117,7 +119,12 @@ def _build_network(
 
 
 def _build_custom(
-    model: Model, sample_shape: tuple[int, ...], num_outputs: int, example: Callable[[], Inputs], *, seed: int
+    model: Model,
+    sample_shape: tuple[int, ...],
+    num_outputs: int,
+    example: Callable[[], Inputs],
+    seed: int,
+    keeps_frozen_statistics: bool,
 ) -> FlatModel:
     """Build the module of a user's function for such samples, with the parameters that it gave itself.
 
@@ -132,7 +139,7 @@ def _build_custom(
             raise BadInput(f"{where}: returns {type(module).__name__}; return a torch.nn.Module")
         if any(map(is_lazy, module.parameters())):
             _size_lazy_layers_(module, example())
-        begin_training_(module)
+        begin_training_(module, keeps_frozen_statistics=keeps_frozen_statistics)
         changing = _changing_buffers(module, example)
     return flatten(module, model, changing=changing, saves_frozen=True)
 

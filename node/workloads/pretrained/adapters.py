@@ -15,6 +15,7 @@ from pydantic import BaseModel, Field
 from safetensors.torch import save_file
 
 from protocol.errors import BadInput
+from protocol.host.notes import note
 
 WRAPPER = "base_model.model."
 """The prefix of the tensors in a `PeftModel`. Files have it also for `add_adapter` of transformers."""
@@ -31,7 +32,7 @@ class Adapter(BaseModel, frozen=True):
 
 
 def describe_adapters(network: Any, keys: Collection[str], *, is_wrapped: bool) -> tuple[Adapter, ...]:  # noqa: ANN401
-    """Return the adapters of a network; raises LookupError or ValueError if PEFT computes what it saves.
+    """Return the adapters of a network; raises an exception if PEFT computes what it saves.
 
     Args:
         network: A model with adapters.
@@ -46,8 +47,6 @@ def describe_adapters(network: Any, keys: Collection[str], *, is_wrapped: bool) 
     prefix = "" if is_wrapped else WRAPPER
     adapters = []
     for name, config in sorted(network.peft_config.items(), key=lambda item: item[0] != "default"):
-        if config.is_prompt_learning:
-            raise ValueError("PEFT saves the output of a prompt encoder, not its weights")
         with warnings.catch_warnings(action="ignore"):  # they announce what a file will contain
             saved = get_peft_model_state_dict(
                 network,
@@ -55,10 +54,14 @@ def describe_adapters(network: Any, keys: Collection[str], *, is_wrapped: bool) 
                 adapter_name=name,
                 save_embedding_layers=_saves_embeddings(network, config.base_model_name_or_path),
             )
-        values = json.loads(json.dumps(config.to_dict() | {"inference_mode": True}, default=sorted))
         sources = {prefix + key: key_of[id(one)] for key, one in saved.items()}
-        adapters.append(Adapter(name=name, config=values, sources=sources))
+        adapters.append(Adapter(name=name, config=config_of(config), sources=sources))
     return tuple(adapters)
+
+
+def config_of(config: Any) -> dict[str, Any]:  # noqa: ANN401
+    """Return the contents of `adapter_config.json`."""
+    return dict(json.loads(json.dumps(config.to_dict() | {"inference_mode": True}, default=sorted)))
 
 
 def _saves_embeddings(network: Any, base: str | None) -> Any:  # noqa: ANN401
@@ -69,11 +72,12 @@ def _saves_embeddings(network: Any, base: str | None) -> Any:  # noqa: ANN401
         original = type(network.config).from_pretrained(base, local_files_only=True)
     except OSError:
         return False
-    return original.get_text_config().vocab_size != network.config.get_text_config().vocab_size
+    sizes = {getattr(one.get_text_config(), "vocab_size", None) for one in (original, network.config)}
+    return len(sizes) > 1
 
 
-def earlier_adapter(name: str, config: dict[str, Any], keys: Collection[str]) -> Adapter:
-    """Return the adapter of a file up to format 11, which does not record PEFT's names."""
+def guessed_adapter(name: str, config: dict[str, Any], keys: Collection[str]) -> Adapter:
+    """Return the adapter of a file that does not record PEFT's names, with those that LoRA would have."""
     sources = {}
     for key in keys:
         plain = ".".join(part for part in key.split(".") if part not in (name, "modules_to_save"))
@@ -92,6 +96,8 @@ def write_adapters(adapters: Sequence[Adapter], tensors: Mapping[str, torch.Tens
         is_first = adapter is adapters[0]
         place = folder if is_first else folder / adapter.name
         place.mkdir(exist_ok=True)
+        if not is_first:
+            note(f"note: the adapter {adapter.name} is in a subfolder of that name; load it from there")
         sources = others | adapter.sources if is_first else adapter.sources
         saved = {name: tensors[key].clone() for name, key in sources.items()}
         save_file(saved, place / "adapter_model.safetensors", metadata={"format": "pt"})

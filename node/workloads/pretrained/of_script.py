@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -14,7 +14,13 @@ from torch import nn
 from node.learning.model.frozen import Frozen
 from node.learning.model.names import parallel_wrappers, plain_name
 from node.learning.model.roles import named_tensors
-from node.workloads.pretrained.adapters import Adapter, describe_adapters, earlier_adapter, write_adapters
+from node.workloads.pretrained.adapters import (
+    Adapter,
+    config_of,
+    describe_adapters,
+    guessed_adapter,
+    write_adapters,
+)
 from protocol.errors import BadInput
 from protocol.host.notes import note
 
@@ -31,7 +37,7 @@ class Pretrained(BaseModel, frozen=True):
     """The configuration of the network, or of `adapter`."""
     generation: dict[str, Any] | None = None
     adapter: str = ""
-    """Up to format 11, the name of the only adapter that is described."""
+    """The name of the active adapter, if PEFT could not tell `adapters`, and in files up to format 11."""
     adapters: tuple[Adapter, ...] = ()
     """All adapters of PEFT. The first is written to the folder of the export, and the others below it."""
     aliases: tuple[str, ...] = ()
@@ -65,17 +71,28 @@ def describe_pretrained(
         names = {key.removeprefix(prefix): name for key, name in plain.items() if key.startswith(prefix)}
         try:
             if getattr(network, "peft_config", None):
-                adapters = describe_adapters(network, names, is_wrapped=isinstance(network, peft_type))
-                described = Pretrained(prefix=prefix, config={}, adapters=adapters)
+                described = _describe_peft(network, prefix, names, is_wrapped=isinstance(network, peft_type))
             else:
                 described = _describe_network(network, prefix)
-        except LookupError, TypeError, ValueError:  # no file of tensors and JSON can describe it
+        except TypeError, ValueError:  # no file of tensors and JSON can describe it
             break
         used = {key for one in described.adapters for key in one.sources.values()}
         needed = {names[key] for key in used}
         aliases = tuple(key for key, name in names.items() if name in needed and key not in used)
         return {PRETRAINED: described.model_copy(update={"aliases": aliases}).model_dump_json()}, needed
     return {}, set()
+
+
+def _describe_peft(network: Any, prefix: str, keys: Collection[str], *, is_wrapped: bool) -> Pretrained:  # noqa: ANN401
+    if any(one.is_prompt_learning for one in network.peft_config.values()):
+        raise ValueError("PEFT saves the output of a prompt encoder, not its weights")
+    try:
+        return Pretrained(
+            prefix=prefix, config={}, adapters=describe_adapters(network, keys, is_wrapped=is_wrapped)
+        )
+    except Exception:  # noqa: BLE001  # some methods compute with the tensors, which must not end the training
+        name = network.active_adapter if is_wrapped else network.active_adapters()[0]
+        return Pretrained(prefix=prefix, config=config_of(network.peft_config[name]), adapter=name)
 
 
 def _describe_network(network: Any, prefix: str) -> Pretrained:  # noqa: ANN401
@@ -110,10 +127,10 @@ def write_pretrained(
     own = {name.removeprefix(prefix): one for name, one in tensors.items() if name.startswith(prefix)}
     adapters = described.adapters
     if described.adapter:
-        adapters = (earlier_adapter(described.adapter, described.config, own),)
+        adapters = (guessed_adapter(described.adapter, described.config, own),)
         note(
-            "warning: an earlier release has stored only the trained tensors and the first adapter; if the "
-            "script has resized embeddings, frozen parts of adapters or used several, the export lacks them"
+            "warning: the run has not recorded what PEFT would save, so the export has only the trained "
+            "tensors of one adapter; it lacks any resized embeddings, frozen parts and further adapters"
         )
     if adapters:
         write_adapters(adapters, {key: own[key] for key in own.keys() - described.aliases}, folder)

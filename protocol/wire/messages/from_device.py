@@ -296,6 +296,8 @@ class Report(Message):
     others."""
     local_steps: NonNegativeInt | None
     """Local steps that the device took; None only in logs of format 1 that do not tell."""
+    counted_cycles: float = 0.0
+    """The processor cycles that a script has counted for these steps; 0 in logs before format 12."""
     client: NonNegativeInt | None = None
     """With `data.clients`: the client for which the device stood in, counted from 0."""
     metrics: dict[str, float] = Field(default_factory=dict)

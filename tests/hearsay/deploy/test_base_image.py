@@ -144,7 +144,7 @@ RUN about=$(python3 -c 'import site; print(site.getsitepackages()[0])')/{0}-{1}.
     ("change", "line"),
     [
         (OLD_PYTHON, "old:1 has Python 3.13.9; use a base image with Python 3.14 or newer"),
-        (OLD_PACKAGE.format("torch", "2.8.0"), "old:1 has torch 2.8.0; use a base image with 2.9 or newer"),
+        (OLD_PACKAGE.format("torch", "2.8.0"), "old:1 has torch 2.8.0; use a base image with 2.10 or newer"),
         (OLD_PACKAGE.format("numpy", "2.3.1"), "old:1 has numpy 2.3.1; use a base image with 2.3.2 or newer"),
     ],
     ids=["python", "torch", "numpy"],
