@@ -17,7 +17,8 @@ from tests.tools.skips import MARKERS, VARIABLE
 
 TESTS = [f"tests-{share}" for share in SHARES_OF_FILES]
 CHAOS = [f"chaos-{number}" for number in range(1, 5)]
-PARTS = ["engines", "images", *TESTS, "versions", "simulate", *CHAOS]
+ENGINES = ["engines-ray", "engines-slurm"]
+PARTS = [*ENGINES, "images", *TESTS, "versions", "simulate", *CHAOS]
 SKIPPING = """
 import pytest
 
@@ -82,8 +83,8 @@ def test_all_parts_run(release):
     [
         ({"python": "exit 1"}, TESTS),
         ({"pytest": "exit 1"}, ["images"]),
-        ({"unshare": 'case "$*" in *pytest*) exit 1; esac'}, ["engines"]),
-        ({"make": '[ "$1" != extras ]'}, ["engines", *TESTS]),
+        ({"unshare": 'case "$*" in *pytest*) exit 1; esac'}, ENGINES),
+        ({"make": '[ "$1" != extras ]'}, [*ENGINES, *TESTS]),
         ({"make": '[ "$1" != simulate ]'}, ["simulate"]),
     ],
 )
@@ -101,8 +102,9 @@ def test_a_second_call_repeats_only_the_plans_that_have_not_passed(release, tmp_
 
 def test_skipped_parts_are_listed(release):
     code, results, skipped = release("engines", "chaos", unshare="exit 1")
-    assert (code, results) == (0, {"engines": "skipped"} | dict.fromkeys(CHAOS, "passed"))
-    assert skipped == ["engines: no network namespace here", *(f"{one}: not in PARTS" for one in PARTS[1:-4])]
+    assert (code, results) == (0, dict.fromkeys(ENGINES, "skipped") | dict.fromkeys(CHAOS, "passed"))
+    assert skipped[:2] == [f"{one}: no network namespace here" for one in ENGINES]
+    assert skipped[2:] == [f"{one}: not in PARTS" for one in PARTS[2:-4]]
 
 
 @pytest.mark.parametrize("give_up", [pytest.skip, pytest.fail, sys.exit])

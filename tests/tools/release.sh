@@ -5,13 +5,13 @@
 cd "$(dirname "$0")/../.."
 . tests/tools/stages.sh
 
-parts='engines     real clusters of Slurm and Ray on this host
+parts='engines-ray, engines-slurm  real clusters on this host
 images      the container tests that CI omits
 tests-1..15 by share, the other tests that CI omits or may skip: studies, optional packages, real GPUs
 versions    make test-versions
 simulate    make simulate
 chaos-1..4  the plans of make chaos, 60 in each'
-names=(engines images tests-{1..15} versions simulate chaos-{1..4})
+names=(engines-{ray,slurm} images tests-{1..15} versions simulate chaos-{1..4})
 
 bin=$PWD/.venv/extras/bin
 progress=$(progress_folder)
@@ -22,6 +22,8 @@ code=0
 
 part_engines() {
     local PATH=$bin:$PWD/.venv/bin:$PATH:/usr/sbin  # the jobs of Slurm call `hearsay`
+    local names=slurm
+    [ "$1" = slurm ] || names='not slurm'
     command -v slurmctld slurmd sbatch | [ "$(wc -l)" = 3 ] || install slurmctld slurmd slurm-client
     install_network_programs
 
@@ -29,13 +31,13 @@ part_engines() {
     local isolated=(unshare --net)
     [ "$(id -u)" = 0 ] || isolated+=(--map-current-user --keep-caps)
     if ! "${isolated[@]}" ip link set lo up; then
-        skip "engines: no network namespace here"
+        skip "engines-$1: no network namespace here"
         return
     fi
     make extras || return
     # Slurm resolves no address while the host has only that of the loopback interface.
     local network='ip link set lo up && ip address add 10.9.0.1/32 dev lo'
-    "${isolated[@]}" sh -c "$network"' && exec "$@"' - "${pytest[@]}" -m engines | tee -a "$log"
+    "${isolated[@]}" sh -c "$network"' && exec "$@"' - "${pytest[@]}" -m engines -k "$names" $(files_with engines) | tee -a "$log"
 }
 
 part_images() {
