@@ -22,7 +22,7 @@ class Replacements:
         self._successors: dict[str, str] = {}
         """File name of a stored object -> that of the object in its place."""
         self._earlier_successors: dict[str, str] = {}
-        """The same for objects with which earlier calls have trained, in this version of Python."""
+        """Like `_successors`, but for replacements that stored runs of this Python version have recorded."""
 
     def expect(self, files: Iterable[Path]) -> None:
         """Set the object files of the runs to which the next objects belong."""

@@ -54,7 +54,7 @@ class ScriptModel(FlatModel):
         self._saved_names = state_dict_names(self.joined)
         self._metadata, exported = describe_pretrained(self.joined, self._saved_names)
         self._of_adapters = exported.intersection(roles.frozen)
-        """The frozen tensors that PEFT would save, such as resized embeddings."""
+        """The names of the frozen tensors that belong in an adapter file, such as resized embeddings."""
         if wrappers := parallel_wrappers(self.joined):
             self._metadata[WRAPPERS] = json.dumps(wrappers)
         self.local_module = module

@@ -91,7 +91,7 @@ class DataSummary(Record):
     encoder: EncoderUse | None = None
     """None unless an encoder has made some of the columns."""
     min_rows: int = 0
-    """If positive, means and deviations are clamped and rounded, and are only sent of so many rows."""
+    """The fewest rows of which the site sends a clamped mean and deviation; 0 if its statistics are exact."""
 
     @property
     def has_own_test(self) -> bool:

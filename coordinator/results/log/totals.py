@@ -119,6 +119,7 @@ class DeviceTotals:
     """Last round in which values of other devices entered its model."""
     local_steps: int | None = 0
     counted_cycles: float = 0.0
+    """The processor cycles that a script has counted for its local steps."""
     bytes_sent: int = 0
     counted_bytes: int = 0
     """The sum of `RoundCost.tx_bytes` over the rounds that have it."""

@@ -18,14 +18,14 @@ from protocol.errors import BadInput
 from protocol.host.notes import note
 
 WRAPPER = "base_model.model."
-"""The prefix of the tensors in a `PeftModel`. Files have it also for `add_adapter` of transformers."""
+"""The prefix of all tensor names in an adapter file, also if the model was not wrapped in a `PeftModel`."""
 
 
 class Adapter(BaseModel, frozen=True):
     """The contents of an adapter's files."""
 
     name: Annotated[str, Field(pattern=r"^[^./\\]+$")]
-    """It may become the name of a folder."""
+    """The name of the adapter. It has no dots or slashes, since it may become the name of a folder."""
     config: dict[str, Any]
     sources: dict[str, str]
     """For each tensor of the adapter's file, its key in the `state_dict()` of the network."""
@@ -60,12 +60,16 @@ def describe_adapters(network: Any, keys: Collection[str], *, is_wrapped: bool) 
 
 
 def config_of(config: Any) -> dict[str, Any]:  # noqa: ANN401
-    """Return the contents of `adapter_config.json`."""
+    """Return a `PeftConfig` as the contents of `adapter_config.json`."""
     return dict(json.loads(json.dumps(config.to_dict() | {"inference_mode": True}, default=sorted)))
 
 
 def _saves_embeddings(network: Any, base: str | None) -> Any:  # noqa: ANN401
-    """Let PEFT decide, unless it would ask the hub whether the vocabulary has changed."""
+    """Return PEFT's argument `save_embedding_layers`.
+
+    For a model of the hub, its value "auto" would ask the network whether the vocabulary has changed. The
+    cached configuration is compared instead.
+    """
     if not base or Path(base, "config.json").is_file():
         return "auto"
     try:
@@ -77,7 +81,7 @@ def _saves_embeddings(network: Any, base: str | None) -> Any:  # noqa: ANN401
 
 
 def guessed_adapter(name: str, config: dict[str, Any], keys: Collection[str]) -> Adapter:
-    """Return the adapter of a file that does not record PEFT's names, with those that LoRA would have."""
+    """Describe the adapter in a model file that lacks PEFT's tensor names, by applying the naming of LoRA."""
     sources = {}
     for key in keys:
         plain = ".".join(part for part in key.split(".") if part not in (name, "modules_to_save"))

@@ -44,6 +44,8 @@ def find_images(data: Data, fit: Fit | None = None, *, is_own: bool) -> Found:
 def split_folders(data: Data) -> tuple[Path, Path | None]:
     """Return where the training set is, and the test set if there is one; raises BadInput."""
     for key, file in (("data.file", data.file), ("data.test_file", data.test_file)):
+        if not file:
+            continue
         try:
             Path(file).stat()
         except FileNotFoundError, NotADirectoryError:
