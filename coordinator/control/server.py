@@ -48,12 +48,14 @@ from protocol.wire.messages.from_device import (
     DATA_READ,
     HEADER_READ,
     MAX_PART_BYTES,
+    STOP_SCORING_WALL_S,
     Done,
     FromDevice,
     Hello,
     Rejoin,
     Report,
     Scored,
+    Waiting,
     consensus_sample_size,
     from_device,
 )
@@ -159,7 +161,7 @@ class Server:
         self._num_logged = 0
         """Rounds that devices know to be logged."""
         self._acknowledged_s = 0.0
-        self._done_s = self._status_s = float("-inf")
+        self._done_s = self._scored_s = self._status_s = float("-inf")
         self._restarts = Restarts(roster.experiment.runtime.restarts)
         self._stalls = StallWatch()
         self._interrupt = Interrupt()
@@ -348,8 +350,8 @@ class Server:
 
     @property
     def _last_written_s(self) -> float:
-        """When a device last delivered parameters; those of a worker write them one after the other."""
-        return max(self._files.written_s, self._done_s)
+        """When a device last delivered parameters, or will have scored them; those of a worker take turns."""
+        return max(self._files.written_s, self._done_s, self._scored_s)
 
     def _lose_closed(self, now_s: float) -> None:
         """Lose the devices whose connection has closed, if they could be heard again.
@@ -448,6 +450,8 @@ class Server:
             self._recorder.closed(member, message)
             if member.done and not self._roster.stopped and self._roster.experiment.has_script:
                 self._recorder.finished(member, message)
+        if isinstance(message, Waiting) and message.is_scoring and member is not None:
+            self._scored_s = self._clock() + STOP_SCORING_WALL_S
         if isinstance(message, Scored) and member and not member.lost and self._recorder.has_started:
             self._recorder.note(message.model_copy(update={"device": member.device}))
         if isinstance(message, Rejoin):

@@ -27,6 +27,7 @@ from coordinator.results.sites.log_format import (
 )
 from coordinator.results.sites.reader import Entry
 from node.host.site_folder import SiteFolder
+from node.site.gate import without_groups
 from protocol.errors import RunError
 from protocol.host.notes import warn
 from protocol.host.storage.files import atomic_file, flush
@@ -41,7 +42,7 @@ from protocol.wire.messages.from_coordinator import (
 )
 from protocol.wire.messages.from_device import Done, Failed, Ready, Report, Routes, Scored
 
-_LOGGED = (Report, Scheduled, Routes, DeviceDied, ResetCorrections, Done, Failed)
+_LOGGED = (Report, Scored, Scheduled, Routes, DeviceDied, ResetCorrections, Done, Failed)
 """Messages that are stored as they are, since they contain neither keys nor relay tickets."""
 
 
@@ -138,8 +139,9 @@ class SiteLog:
             self._ready = message
         if self._descriptor is None:
             return
-        # A site is one client, and others may get its log, so that has no names or scores of its groups.
-        if isinstance(message, _LOGGED) or (isinstance(message, Scored) and not self._is_site):
+        if isinstance(message, Scored) and self._is_site:  # others may get the log
+            message = without_groups(message)
+        if isinstance(message, _LOGGED):
             packed = pack(message)
         elif isinstance(message, DeviceReturned):
             packed = message.model_dump_json(

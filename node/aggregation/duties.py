@@ -24,7 +24,7 @@ class Duties:
         the start of a round, unless they sit that round out. With a wall-clock deadline, those without it
         sit the next round out.
 
-        has_final_model: whether the device has got the server's last model, whatever its turn.
+        has_final_model: whether the device ends its run with this model, whatever its turn.
         """
         if self.device < self.experiment.aggregation.num_relays or not self.has_test_rows:
             return False

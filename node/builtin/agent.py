@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from node.builtin.final_model import FinalModel
 from node.builtin.local_training import LocalTraining
 from node.builtin.round_records import RoundRecords
+from node.control.control import Leave
 from node.rounds.averager import Averager
 from node.rounds.overlap import end_round_overlapped
 from protocol.experiment.experiment import Experiment
@@ -43,7 +44,11 @@ class Agent:
             work = averager.begin_round(round_)
             if work is None:  # the budgets do not cover another exchange
                 break
-            learned = self.training.train(round_, work)
+            try:
+                learned = self.training.train(round_, work)
+            except Leave:
+                averager.undo_local_steps_()
+                raise
             with self.exchanging():
                 if self.experiment.overlap_steps:
                     outcome = end_round_overlapped(averager, self.training.trainer, round_, learned)

@@ -18,6 +18,7 @@ from node.builtin.final_model import FinalModel
 from node.builtin.local_training import LocalTraining
 from node.builtin.round_records import RoundRecords
 from node.builtin.stand_in import StandInTraining
+from node.builtin.stop_scores import score_after_stop
 from node.control.control import Leave, Terminated
 from node.control.earlier_models import fetch_teacher, open_start_files
 from node.control.heartbeats import Heartbeats
@@ -452,7 +453,13 @@ def _finish(
     leave_reason = participant.averager.planner.leave_reason
     has_all_rounds = bool(leave_reason) or records.rounds_done == welcome.experiment.rounds
     has_finished = has_all_rounds and not conclusion.is_broken_off
-    inspect = partial(_inspect_model, learner.model, learner.trainer, participant.files)
+
+    def use_saved_model() -> None:
+        if not records.is_scored:
+            score_after_stop(participant, records)
+        if welcome.device == 0:
+            _inspect_model(learner.model, learner.trainer, participant.files)
+
     return participant.finish(
         records.rounds_done,
         has_finished=has_finished,
@@ -461,7 +468,7 @@ def _finish(
         site_verdict=conclusion.verdict,
         final_rounds=conclusion.final_rounds,
         judge=conclusion.compare,
-        on_saved=inspect if welcome.device == 0 else tuple,
+        on_saved=use_saved_model,
         attend=records.mean_model.evaluate_after_run if records.mean_model and has_finished else tuple,
     )
 

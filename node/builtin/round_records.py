@@ -39,7 +39,8 @@ class RoundRecords:
     """The samples of a common test set that this device owns and scores; None for all."""
     owners: Owners | None = None
     rounds_done: int = 0
-    _has_global_model: bool = False
+    is_scored: bool = False
+    """Whether the device has sent all scores of its final model."""
     _has_final_scores: bool = False
 
     def record(self, round_: int, learned: LocalUpdate, outcome: Outcome) -> None:
@@ -52,7 +53,8 @@ class RoundRecords:
         is_last = self.averager.planner.is_last(round_)
         if_continued = metrics if is_last else None
         if is_last and (self._take_final_model_(round_ + 1) or not metrics or self.part is not None):
-            metrics = self._evaluate(round_)  # after the checkpoint: a longer run would not draw for it
+            # After the checkpoint, since a longer run would not draw for it.
+            metrics = self._evaluate(round_, is_final=True)
         self._has_final_scores = is_last
         self.rounds_done += 1  # only now, since a stop may break off the evaluation
         faults = self.averager.faults_met
@@ -67,26 +69,30 @@ class RoundRecords:
             # The budgets have ended the rounds without notice, or the run was resumed after its last one.
             self._take_final_model_(self.rounds_done)
             if self.rounds_done and self.averager.planner.leave_reason:
-                self.reporter.send_final(self._evaluate(self.rounds_done - 1))
+                self.reporter.send_final(self._evaluate(self.rounds_done - 1, is_final=True))
+        self._score_clients()
+        self.is_scored = True
+
+    def score_saved_model(self) -> None:
+        """After a stop, send the scores of the saved model; a client with an outdated one has none."""
+        is_due = self.duties.evaluates(self.rounds_done - 1, sits_out=self.averager.sits_out)
+        self.reporter.send_final(self.trainer.evaluate(self.own_rows) if is_due else {}, after_stop=True)
+        if self.experiment.scores_clients_centrally:
+            self._score_clients()
+
+    def _score_clients(self) -> None:
         if self.owners:
             for scores in common_scores(self.experiment, self.duties.device, self.trainer, self.owners):
                 self.reporter.send_common(scores)
 
     def _take_final_model_(self, rounds_done: int) -> bool:
         """After the last round, get the server's model if it is needed; return whether it has arrived."""
-        experiment = self.experiment
-        if (
-            rounds_done == experiment.rounds
-            and experiment.hands_out_final_model
-            and self.duties.scores_itself
-        ):
-            self._has_global_model = self.averager.collective.hand_out_(rounds_done)
-            self.averager.watch.skip()
-        return self._has_global_model
+        is_needed = self.experiment.hands_out_final_model and self.duties.scores_itself
+        return is_needed and self.averager.hand_out_(rounds_done)
 
     def report_scores(self) -> None:
         """In a run that only evaluates, report the model's test scores as a round without training."""
-        metrics = self._evaluate(0)
+        metrics = self._evaluate(0, is_final=True)
         unchanged = LocalUpdate(None, None, finite=True)
         self.reporter.send(self.reporter.prepare(0, unchanged, Outcome(), (), is_last=True), metrics)
 
@@ -109,12 +115,13 @@ class RoundRecords:
         every = self.experiment.training.evaluate_every if self.evaluates_throughout else 0
         return every > 0 and (round_ + 1) % every == 0 and learned.trained is not None
 
-    def _evaluate(self, round_: int, part: Indices | None = None) -> dict[str, float]:
+    def _evaluate(
+        self, round_: int, part: Indices | None = None, *, is_final: bool = False
+    ) -> dict[str, float]:
         """Return the metrics of the task on the test set, if this device has to; its time is in no round."""
         is_averaged = self.averager.planner.is_last(round_) and self.experiment.has_final_average
-        has_final_model = is_averaged or self._has_global_model or self.experiment.is_evaluation
         is_due = self.duties.evaluates(
-            round_, sits_out=self.averager.sits_out, has_final_model=has_final_model
+            round_, sits_out=self.averager.sits_out, has_final_model=is_final or is_averaged
         )
         metrics = self.trainer.evaluate(self.own_rows if part is None else part) if is_due else {}
         if isinstance(metrics, ClassMetrics):

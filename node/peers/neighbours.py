@@ -138,6 +138,10 @@ class Peers(Generic[InboxT_co]):  # noqa: UP046  # inference would make it invar
         self.inbox = inbox
         self.newest_round = -1
         """The latest round that a neighbour is known to have reached."""
+        self._ended: set[int] = set()
+        """Those of `left` that send nothing more; the others are still in their last round."""
+        self.awaits_leaving = False
+        """Whether collective calls include the neighbours that are in their last round."""
         self.left: set[int] = set()
         """Neighbours that have announced their last round."""
         self.has_stale_notice = False
@@ -251,7 +255,8 @@ class Peers(Generic[InboxT_co]):  # noqa: UP046  # inference would make it invar
 
     def is_gone(self, device: int) -> bool:
         """Say whether a collective call cannot count on a neighbour."""
-        return self.is_alone or device in self.left or device in self.unheard or self.inbox.is_dead(device)
+        has_left = device in (self._ended if self.awaits_leaving else self.left)
+        return self.is_alone or has_left or device in self.unheard or self.inbox.is_dead(device)
 
     def _header(
         self, kind: Kind, outgoing: SendBuffer, stamp: Stamp, round_: int, *, leaves: bool = False
@@ -405,6 +410,8 @@ class Peers(Generic[InboxT_co]):  # noqa: UP046  # inference would make it invar
         self.newest_round, self.is_alone = max(self.newest_round, header.round), False
         if header.flags & FLAG_LEAVES:
             self.left.add(header.sender)
+            if header.kind is Kind.ROUND_PASSED:
+                self._ended.add(header.sender)
         elif header.kind is Kind.ROUND_PASSED and header.round < self.inbox.round:
             self.has_stale_notice = True
 

@@ -219,11 +219,12 @@ class Reporter:
 
         self._control.report(build, pending.sample, is_urgent=pending.has_checkpoint or bool(warnings))
 
-    def send_final(self, metrics: dict[str, float]) -> None:
+    def send_final(self, metrics: dict[str, float], *, after_stop: bool = False) -> None:
         """Send final scores that the last report has lacked."""
         self.latest.update(metrics)
+        evaluation = self._evaluation(metrics, is_last=True)
         self._control.send_last(
-            Scored(device=self._welcome.device, **dict(self._evaluation(metrics, is_last=True)))
+            Scored(device=self._welcome.device, after_stop=after_stop, **dict(evaluation))
         )
 
     def send_common(self, scores: Scored) -> None:

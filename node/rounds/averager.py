@@ -173,6 +173,20 @@ class Averager:
             return self.aggregator.start
         return self.corrector.start
 
+    def undo_local_steps_(self) -> None:
+        """Return to the model before the local steps of an unfinished round, if there is a copy of it."""
+        self.model.gather_()
+        if (start := self.start) is not None:
+            self.model.x.copy_(start)
+
+    def hand_out_(self, rounds_done: int) -> bool:
+        """After the last round, give clients their server's model; return whether it has arrived."""
+        self.peers.awaits_leaving = True  # a budget may have made this round the last one
+        has_arrived = self.collective.hand_out_(rounds_done)
+        self.peers.awaits_leaving = False
+        self.watch.skip()
+        return has_arrived
+
     def _donated_model(self) -> TensorBytes:
         """Return what a neighbour gets that has restarted."""
         return self.secure.common_model() if self.secure else self.model.whole()

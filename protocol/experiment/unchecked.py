@@ -131,7 +131,7 @@ class UncheckedExperiment(Section):
     def hands_out_final_model(self) -> bool:
         """Whether clients that score themselves get the server's last model, since they may lack it."""
         aggregation, data = self.aggregation, self.data
-        if aggregation.num_servers != 1 or aggregation.is_secure or self.has_script or self.has_final_average:
+        if not aggregation.num_servers or aggregation.is_secure or self.has_script or self.has_final_average:
             return False
         is_lossless = self.radio.kind == "ideal" and self.codec.kind == "float32"
         is_exact = is_lossless or aggregation.has_ideal_downlink

@@ -65,7 +65,7 @@ def rounds(run: History) -> pd.DataFrame:
     final: dict[int, dict[str, float]] = {}
     on_air = _OnAir(run)
     for event in run.events:
-        if isinstance(event, Scored) and event.device in last_rows:
+        if isinstance(event, Scored) and event.device in last_rows and not event.after_stop:
             final.setdefault(last_rows[event.device], {}).update(event.metrics)
         if isinstance(event, MeanEvaluated):
             of_mean[event.round] = event.metrics
@@ -222,7 +222,7 @@ def devices(run: History) -> pd.DataFrame:
     of_clients = {one.device: one.metrics for one in run.clients.values()}
     for device, (totals, joules) in enumerate(zip(run.devices, by_device(run.devices), strict=True)):
         end, reason = ends[device]
-        metrics = of_clients.get(device, totals.metrics)
+        metrics = of_clients.get(device, run.last_evaluation(device).metrics)
         x_m, y_m = run.started.positions_m[device]
         rows.append(
             {

@@ -86,6 +86,8 @@ class History(Attendance):
         """The final scores that servers have reported for their clients."""
         self.pooled: dict[int, dict[str, float]] = {}
         """Device -> the metrics of its final model, which all have in common, on the test samples of all."""
+        self.stop_scores: dict[int, Scored] = {}
+        """Device -> the scores of the model that it has saved when it was stopped."""
         self.has_parts = False
         """Whether devices have scored parts of a common test set in some rounds."""
         self.mean_model: MeanEvaluated | None = None
@@ -122,6 +124,8 @@ class History(Attendance):
         match event:
             case Report():
                 self._add_report(event)
+            case Scored(after_stop=True):
+                self.stop_scores[event.device] = event
             case Scored():
                 self.clients |= {one.client: one for one in event.clients}
                 if event.pooled:
@@ -221,6 +225,7 @@ class History(Attendance):
 
     def _add_report(self, report: Report) -> None:
         self.devices[report.device].add(report)
+        self.stop_scores.pop(report.device, None)
         if report.warnings:
             self.device_warnings.add(report.device, report.warnings)
         if report.loss is not None:
@@ -336,7 +341,12 @@ class History(Attendance):
     @property
     def metrics(self) -> list[str]:
         """Names of the task's metrics, in the order of the first evaluation."""
-        return list(dict.fromkeys(name for device in self.devices for name in device.metrics))
+        evaluations = (*self.devices, *self.stop_scores.values())
+        return list(dict.fromkeys(name for one in evaluations for name in one.metrics))
+
+    def last_evaluation(self, device: int) -> DeviceTotals | Scored:
+        """Return what has the newest metrics and classes of a device."""
+        return self.stop_scores.get(device, self.devices[device])
 
     @property
     def diverged(self) -> dict[int, int]:
@@ -364,17 +374,21 @@ class History(Attendance):
 
         name: "loss" for the training loss, or a metric of the task. A device that left early does not count
         for the choice of the round; its own last value is added. So is that of each script, which logs in
-        rounds of its own, unless earlier metrics would be those of a server's older models.
+        rounds of its own, unless earlier metrics would be those of a server's older models. A device that
+        was stopped has the metrics of the model that it has saved.
         """
         by_round = self._last_rounds.get(name, {})
-        if self.started.has_script and self.started.has_stale_clients and name != LOSS:
+        if name == LOSS:
+            return self._last(by_round, lambda device: self.devices[device].loss)
+        if self.started.has_script and self.started.has_stale_clients:
             survivors = set(self.honest(self.survivors))
             for _, values in sorted(by_round.items(), reverse=True):
                 if devices := survivors.intersection(values):
                     return {device: values[device] for device in sorted(devices)}
         return self._last(
             by_round,
-            lambda its: its.loss if name == LOSS else its.metrics.get(name),
+            lambda device: self.last_evaluation(device).metrics.get(name),
+            stopped=self.stop_scores,
             is_optional=name == ROC_AUC,
         )
 
@@ -398,19 +412,23 @@ class History(Attendance):
 
     def last_classes(self) -> dict[int, ClassReport]:
         """Return the classes in the evaluations that `last_values` chooses."""
-        return self._last(self._last_classes, lambda its: its.classes)
+        return self._last(
+            self._last_classes, lambda device: self.last_evaluation(device).classes, stopped=self.stop_scores
+        )
 
     def _last[T](
         self,
         by_round: dict[int, dict[int, T]],
-        last_of: Callable[[DeviceTotals], T | None],
+        last_of: Callable[[int], T | None],
         *,
+        stopped: Iterable[int] = (),
         is_optional: bool = False,
     ) -> dict[int, T]:
         survivors = self.honest(self.survivors)
         gone = set(survivors) if self.started.has_script else {event.device for event in self.left}
+        gone.update(stopped)
         stayed = [device for device in survivors if device not in gone]
-        of_left = {device: last_of(self.devices[device]) for device in survivors if device in gone}
+        of_left = {device: last_of(device) for device in survivors if device in gone}
         rounds = [
             {device: values[device] for device in stayed if device in values}
             for _, values in sorted(by_round.items())

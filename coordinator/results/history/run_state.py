@@ -105,6 +105,10 @@ class RunState:
             case Consensus():
                 self.distance = event.distance
                 self.complete(event.round + 1)
+            case Scored(after_stop=True):
+                self._measured[event.device] = self.devices[event.device].metrics = dict(event.metrics)
+                for ahead in self._ahead.values():
+                    ahead.pop(event.device, None)
             case Scored():
                 self._clients |= {one.client: one for one in event.clients}
                 self.devices[event.device].metrics.update(event.metrics)  # also changes those in the means

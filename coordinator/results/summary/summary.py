@@ -138,7 +138,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         score_mean=mean,
         score_worst=worst,
         score_p10=p10,
-        scored_model=_scored_model(run),
+        scored_model=_scored_model(run, experiment),
         metrics_mean=with_pooled(means, run.last_classes().values()) | pooled,
         majority_accuracy=majority_baseline(run),
         roc_auc_mean=pooled.get(ROC_AUC, mean_over_devices(aucs, run.started.num_test) if aucs else None),
@@ -203,9 +203,14 @@ def _scores(run: History, of_devices: float | None) -> tuple[float | None, float
         return mean, score.worst(values), float(np.percentile(values, 10 if score.higher_is_better else 90))
 
 
-def _scored_model(run: History) -> str:
+def _scored_model(run: History, experiment: Experiment) -> str:
+    """Return which model has the score, or nothing if it is the saved one."""
     name = run.started.score.name
     scored = run.last_values(name).keys() & run.stayed
+    if run.has_ended and run.ended.how == "stopped" and not experiment.has_script:
+        unscored = scored - run.stop_scores.keys() - {event.device for event in run.left}
+        if any(run.ended.rounds[device] < experiment.rounds for device in unscored):
+            return "that of the last evaluation before the stop, not the saved one"
     steps = (run.scored_after.get(device, {}).get(name) for device in scored)
     if not (found := {step for step in steps if step is not None}):
         return ""
@@ -223,9 +228,12 @@ def _metrics_in_use(verdicts: Iterable[SiteVerdict]) -> dict[str, float]:
 
 
 def _mean_model_metrics(run: History, rounds: int) -> dict[str, float]:
-    """Return the last metrics of the averaged model; none if a finished run lacks those of its end."""
+    """Return the last metrics of the averaged model; none if they are not those of the saved models."""
     last = run.mean_model
-    is_current = last is not None and (run.ended.how != "finished" or last.round + 1 >= rounds)
+    if run.ended.how == "finished":
+        is_current = last is not None and last.round + 1 >= rounds
+    else:
+        is_current = not (run.has_ended and run.stop_scores)
     return dict(sorted(last.metrics.items())) if last and is_current else {}
 
 

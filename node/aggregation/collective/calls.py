@@ -59,6 +59,8 @@ class Collective:
     """Of this device's model; 0 for a client, since the global model is that of its server."""
     outage: Outage | None
     _has_warned: bool = False
+    _unused: int = 0
+    """The edges that the current call leaves out from the start, as in the cut of a notice."""
 
     def call(self, call: Call, value: float = 0.0, num_steps: int = 0) -> Meeting | dict[int, Notice]:
         """Meet all devices and serve one call, unless neighbours have passed, as in `Reducer.reduce`."""
@@ -88,12 +90,23 @@ class Collective:
 
     def hand_out_(self, rounds_done: int) -> bool:
         """Give all clients the model of their server, at no simulated cost; return whether it has arrived."""
+        num_servers = self.experiment.aggregation.num_servers
+        backhaul = (rank for rank, edge in enumerate(self.reducer.edges) if max(edge) < num_servers)
+        self._unused = sum(1 << rank for rank in backhaul)
+        try:
+            return self._hand_out_in_cluster_(rounds_done)
+        finally:
+            self._unused = 0
+
+    def _hand_out_in_cluster_(self, rounds_done: int) -> bool:
         reducer = self.reducer
         if reducer.joined_round == rounds_done:  # it has just got that model, and the others have gone on
             return True
         reducer.move_to(max(reducer.position, Position(rounds_done)))
-        met = reducer.reduce(_pack(0.0), _add_numbers)
-        if isinstance(met, dict):
+        met = reducer.reduce(_pack(0.0), _add_numbers, self._unused)
+        if isinstance(met, dict):  # the others go on, since their budgets last longer
+            return False
+        if reducer.source is None and not reducer.place(self.device, met.cut).links:
             return False
         # The server is the root. It adds nothing of its clients, which could otherwise bypass a robust rule.
         result = self._mix_(met, lambda own, _: own, lambda _: None)
@@ -181,16 +194,16 @@ class Collective:
         """Run the next reduction of a call; a device that was left out may ask its neighbours again."""
         self.reducer.move_to(position)
         starts_anew = asks_again and not self.reducer.place(self.device, cut).links
-        result = self.reducer.reduce(own, combine, 0 if starts_anew else cut)
+        result = self.reducer.reduce(own, combine, self._unused if starts_anew else cut)
         assert isinstance(result, Notice)
         return result
 
     def _place_in(self, result: Notice) -> Place:
         """Return this device's place in a reduction; warn of devices that it has missed."""
         edges, place = self.reducer.edges, self.reducer.place(self.device, result.cut)
-        if result.cut and not self._has_warned:
+        if result.cut != self._unused and not self._has_warned:
             near = {end for edge in edges if not place.members.isdisjoint(edge) for end in edge}
-            if beyond := self.reducer.place(self.device, 0).members - near:
+            if beyond := self.reducer.place(self.device, self._unused).members - near:
                 self._has_warned = True
                 remedy = "set aggregation.final_average = true to keep finished ones in the run, or "
                 warn(

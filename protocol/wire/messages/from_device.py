@@ -38,6 +38,8 @@ CONSENSUS_SAMPLE = 4096
 """Most parameters of a device from which the consensus distance is estimated after each round."""
 CONSENSUS_SAMPLES = 2**22
 """Most parameters of all devices together: above 1,024 devices, each sends fewer."""
+STOP_SCORING_WALL_S = 15.0
+"""Most time in which a stopped device scores its model; Compose kills a container 20 s after its signal."""
 IDENTICAL_STEPS = (
     "the first steps were identical on several devices, which seem to have the same batches and learn only "
     "what one would; train on hearsay.shard(dataset), or seed the sampler with hearsay.device_seed()"
@@ -389,6 +391,8 @@ class Scored(Evaluation):
     """The scores of a server's model for some of its clients."""
     pooled: dict[str, float] = Field(default_factory=dict)
     """The metrics of a common model on the test samples of all devices together."""
+    after_stop: bool = False
+    """Whether the metrics are those of the model that a stopped device has saved, and so of no round."""
 
 
 class Routes(Message):
@@ -415,6 +419,8 @@ class Waiting(Message):
     """Whether a site sends this unasked, while it waits for lost neighbours."""
     given_up: tuple[NonNegativeInt, ...] | None = None
     """Sent unasked after a timeout: the neighbours that the device goes on without; empty for a schedule."""
+    is_scoring: bool = False
+    """Sent unasked by a stopped device, which scores its model for up to `STOP_SCORING_WALL_S`."""
 
 
 class Rejoin(Message):
