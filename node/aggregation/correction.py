@@ -201,6 +201,11 @@ class Corrector:
         self.start: torch.Tensor | None = None
         """The result of `copy_start`, if the correction only reads it; all rounds use the same memory."""
 
+    @property
+    def correction(self) -> Correction | None:
+        """The correction in use; `begin_anew` replaces it."""
+        return self._correction
+
     def switch_to_pieces(self) -> bool:
         """Let `correct_piece_` replace `correct_` if the correction allows it; return whether it does."""
         self._in_pieces = type(self._correction) is ExactDiffusion

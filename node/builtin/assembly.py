@@ -371,6 +371,10 @@ def _create_checkpoints(
     averager = participant.averager
     parts: dict[str, Stateful] = {"model": averager.model, "trainer": training.trainer}
     parts |= averager.stateful_parts
+    # Only now, since a resumed device repeats all that has prepared them.
+    for key, component in training.trainer.components.items():
+        averager.components.track(key, component)
+    averager.components.samples = training.trainer.samples_in_memory
     if isinstance(averager.peers.inbox, SyncInbox):  # an asynchronous exchange stores its own inbox
         parts["inbox"] = averager.peers.inbox
     optional: dict[str, Stateful | None] = {
@@ -387,6 +391,7 @@ def _create_checkpoints(
         watch=averager.watch,
         processor=averager.model.x.device,
         parts=parts,
+        components=averager.components,
         outage=averager.outages.outage if averager.outages and not session.coordinator else None,
     )
 

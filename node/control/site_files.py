@@ -34,7 +34,7 @@ from protocol.host.storage.run_files import (
     parameters_file,
     privacy_file,
 )
-from protocol.stored.personalised import shared_parameters, without_personalised
+from protocol.stored.personalised import checkpoint_attributes, shared_parameters, without_personalised
 from protocol.stored.privacy_spent import read_privacy_spent
 from protocol.stored.rank import has_shard
 from protocol.stored.site_models import HELD, Held, add_snapshot
@@ -177,8 +177,11 @@ class SiteFiles(LocalFiles):
     def begin(self, data: StoredData | None) -> None:
         """Store experiment, schema and custom components; raises RunError."""
         super().begin(data)
-        if not self.mirror or self.keeps_personalised:
-            self._announced = set(self._saved())
+        self._announced = {rounds for rounds in self._saved() if self._stays(self._checkpoint(rounds))}
+
+    def _stays(self, checkpoint: Path) -> bool:
+        """Return whether the coordinator gets at most the shared parameters of a checkpoint."""
+        return not self.mirror or self.keeps_personalised or checkpoint_attributes(checkpoint) is not None
 
     @contextmanager
     def writing(self, name: str, *, is_checkpoint: bool = False) -> Iterator[Path]:
@@ -220,7 +223,7 @@ class SiteFiles(LocalFiles):
             remote.send(name, file.open("rb"), waits=True)
         elif not remote.takes_checkpoints:
             return
-        elif (self.mirror and not self.keeps_personalised) or name == self._privacy:
+        elif name == self._privacy or not self._stays(file):
             remote.send(name, file.open("rb"), waits=False)
         elif is_checkpoint:
             self._announce_newest()
@@ -241,7 +244,7 @@ class SiteFiles(LocalFiles):
                 raise FileNotFoundError(own)
             yield own
             return
-        if self.keeps_personalised and name != self._privacy and own.is_file():
+        if name != self._privacy and own.is_file() and self._stays(own):
             yield own
             return
         # The device may have run on another host meanwhile, so the coordinator's files count.

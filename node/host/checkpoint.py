@@ -59,11 +59,11 @@ class Stateful(Protocol):
         """Continue from a state."""
 
 
-def write_checkpoint(file: Path, state: State) -> None:
-    """Write a state; raises OSError."""
+def write_checkpoint(file: Path, state: State, metadata: Mapping[str, str] | None = None) -> None:
+    """Write a state, with further metadata for readers without torch; raises OSError."""
     tensors: dict[str, torch.Tensor] = {}
     rest = json.dumps(_without_tensors(state, tensors))
-    metadata = {"hearsay_format": str(FORMAT), "state": rest, **UNSEALED}
+    metadata = {"hearsay_format": str(FORMAT), "state": rest, **(metadata or {}), **UNSEALED}
     if not all(tensor.is_cpu for tensor in tensors.values()):
         metadata[ON_HOST] = json.dumps([name for name, tensor in tensors.items() if tensor.is_cpu])
     dense = {name: one.cpu().resolve_conj().resolve_neg().contiguous() for name, one in tensors.items()}
@@ -147,6 +147,8 @@ def _without_tensors(value: object, tensors: dict[str, torch.Tensor]) -> object:
         case np.ndarray():
             is_usable = value.flags.carray and all(stride > 0 for stride in value.strides)
             return pack(torch.from_numpy(value if is_usable else value.copy())) | {"array": True}  # type: ignore[operator]
+        case torch.Tensor(dtype=torch.complex128):  # NumPy's default complex type, which safetensors lacks
+            return pack(torch.view_as_real(value.resolve_conj())) | {"complex": True}  # type: ignore[operator]
         case torch.Tensor() if not value.is_sparse:
             name = str(len(tensors))
             tensors[name] = value.detach()
@@ -174,4 +176,6 @@ def _with_tensors(value: object, tensor_of: Callable[[str], torch.Tensor]) -> ob
     if "type" in value:
         return _TYPES[value["type"]][2](unpack(value["of"]))
     tensor = tensor_of(value["tensor"])
+    if "complex" in value:
+        tensor = torch.view_as_complex(tensor)
     return tensor.cpu().numpy() if "array" in value else tensor

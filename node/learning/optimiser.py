@@ -21,28 +21,28 @@ class Optimiser:
     def __init__(self, model: FlatModel, training: Training) -> None:
         self._model = model
         self._training = training
-        self._torch = _create(model, training)
-        self._rates = [None if g.get("lr") is None else float(g["lr"]) for g in self._torch.param_groups]
-        closure = signature(self._torch.step).parameters.get("closure")
-        is_of_torch = type(self._torch).__module__.startswith("torch.")
+        self.inner = _create(model, training)
+        self._rates = [None if g.get("lr") is None else float(g["lr"]) for g in self.inner.param_groups]
+        closure = signature(self.inner.step).parameters.get("closure")
+        is_of_torch = type(self.inner).__module__.startswith("torch.")
         self._wants_closure = closure is not None and (closure.default is closure.empty or not is_of_torch)
         self._may_refuse_closure = closure is not None and closure.default is None
 
     def zero_grad(self) -> None:
         """Forget the gradients."""
-        self._torch.zero_grad()
+        self.inner.zero_grad()
 
     def forget(self) -> None:
         """Forget momentum and moment estimates."""
-        self._torch.state.clear()
+        self.inner.state.clear()
 
     def restart(self) -> None:
         """Recreate the optimiser. `forget` would miss what a custom one keeps outside its `state`."""
-        self._torch = _create(self._model, self._training)
+        self.inner = _create(self._model, self._training)
 
     def scale_rates(self, factor: float) -> None:
         """Set the learning rate of each parameter group to a multiple of its first one."""
-        for group, rate in zip(self._torch.param_groups, self._rates, strict=False):
+        for group, rate in zip(self.inner.param_groups, self._rates, strict=False):
             if rate is not None:
                 group["lr"] = rate * factor
 
@@ -54,13 +54,13 @@ class Optimiser:
         """
         losses = [gradient()]
         if not self._wants_closure:
-            self._torch.step()
+            self.inner.step()
             return losses[0], 1
         start = [self._model.trained_parameters.clone()]
 
         def closure() -> torch.Tensor:
             self._may_refuse_closure = False
-            has_gradients = any(p.grad is not None for g in self._torch.param_groups for p in g["params"])
+            has_gradients = any(p.grad is not None for g in self.inner.param_groups for p in g["params"])
             is_unmoved = start and torch.equal(start.pop(), self._model.trained_parameters)
             if not (is_unmoved and has_gradients):
                 with torch.enable_grad():
@@ -68,32 +68,37 @@ class Optimiser:
             return losses[-1]
 
         try:
-            self._torch.step(closure=closure)  # type: ignore[arg-type,call-arg]
+            self.inner.step(closure=closure)  # type: ignore[arg-type,call-arg]
         except AssertionError, RuntimeError, TypeError, ValueError:
             if not self._may_refuse_closure:
                 raise
             # As by `assert closure is None`: only torch's signature has put the parameter there.
             self._wants_closure = False
-            self._torch.step()
+            self.inner.step()
         self._may_refuse_closure = False
         return losses[0], len(losses)
 
     def state_dict(self) -> dict[str, Any]:
         """Return torch's state, and the numbers that an optimiser keeps beside it, such as `self.steps`."""
-        numbers = {name: value for name, value in vars(self._torch).items() if isinstance(value, int | float)}
-        return {"optimiser": self._torch.state_dict(), "optimiser_numbers": numbers}
+        numbers = {name: value for name, value in vars(self.inner).items() if isinstance(value, int | float)}
+        return {"optimiser": self.inner.state_dict(), "optimiser_numbers": numbers}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint."""
         saved = state["optimiser"]
-        vars(self._torch).update(state.get("optimiser_numbers", {}))
-        if type(self._torch).load_state_dict is not torch.optim.Optimizer.load_state_dict:
-            self._torch.load_state_dict(saved)
+        vars(self.inner).update(state.get("optimiser_numbers", {}))
+        if type(self.inner).load_state_dict is not torch.optim.Optimizer.load_state_dict:
+            self.inner.load_state_dict(saved)
             return
         # torch would turn all tensors into floats, and garble strings and arrays.
-        self._torch.load_state_dict(saved | {"state": {}})
-        parameters = dict(enumerate(p for group in self._torch.param_groups for p in group["params"]))
-        self._torch.state.update({parameters.get(key, key): kept for key, kept in saved["state"].items()})
+        groups = self.inner.param_groups
+        self.inner.load_state_dict(saved | {"state": {}})
+        # An optimiser that wraps another one, as SAM does, shares these objects with it.
+        for group, loaded in zip(groups, self.inner.param_groups, strict=True):
+            group.update(loaded)
+        self.inner.param_groups = groups
+        parameters = dict(enumerate(p for group in self.inner.param_groups for p in group["params"]))
+        self.inner.state.update({parameters.get(key, key): kept for key, kept in saved["state"].items()})
 
 
 def _create(model: FlatModel, training: Training) -> torch.optim.Optimizer | FusedOptimiser:

@@ -12,17 +12,26 @@ from node.control.supervisor import NewsFeed
 from node.host.checkpoint import DamagedCheckpoint, State, Stateful, read_checkpoint, write_checkpoint
 from node.host.stopwatch import Stopwatch
 from node.peers.outage import Outage
+from node.records.component_state import ComponentState
 from protocol.components.loader import locate_error, origin_of
 from protocol.errors import BadInput
 from protocol.experiment.horizon import keeps_last_checkpoint, last_checkpoint_round
 from protocol.host.notes import say, warn
 from protocol.host.storage.run_files import checkpoint_file
+from protocol.stored.personalised import ATTRIBUTES
 from protocol.wire.messages.from_coordinator import Resume, Welcome
 
 MAX_SAVED_ALONE = 3
 """Checkpoints that a device keeps while there is no coordinator to remove old ones."""
-_OF_THE_MOMENT = ("aggregator", "corrector", "inbox", "head_start")
-"""The parts of a checkpoint that no longer fit once the other devices have gone on."""
+_OF_THE_MOMENT = (
+    "aggregator",
+    "corrector",
+    "inbox",
+    "head_start",
+    "aggregation.method",
+    "aggregation.correction",
+)
+"""The parts of a checkpoint, and the custom components, that no longer fit once the other devices have gone on."""
 
 
 @dataclass
@@ -36,6 +45,7 @@ class Checkpoints:
     processor: torch.device
     parts: dict[str, Stateful]
     """The components of the device, by their names in a checkpoint."""
+    components: ComponentState
     saved_alone: list[int] = field(default_factory=list)
     """Checkpoints that no coordinator knows, by their number of rounds."""
     outage: Outage | None = None
@@ -86,9 +96,14 @@ class Checkpoints:
     def _write(self, rounds_done: int, *, spare: int = 0) -> bool:
         """spare: files of its size that must still fit on the disk; final parameters matter more."""
         file = str(checkpoint_file("", self.welcome.device, rounds_done))
+        state = {name: part.state_dict() for name, part in self.parts.items()}
+        metadata = {}
+        if attributes := self.components.state_dict():
+            state[ATTRIBUTES] = attributes
+            metadata[ATTRIBUTES] = self.components.refusal(attributes)
         try:
             with self.files.writing(file, is_checkpoint=True) as draft:
-                write_checkpoint(draft, {name: part.state_dict() for name, part in self.parts.items()})
+                write_checkpoint(draft, state, metadata)
                 if spare and (disk := disk_usage(draft)).total and disk.free < spare * draft.stat().st_size:
                     raise OSError("the space is left for the parameters")
         except OSError as error:
@@ -102,9 +117,11 @@ class Checkpoints:
         has_substitute = (start.joins or start.parameters) and not self.files.keeps_personalised
         try:
             state = self._read(start.checkpoint) if start.checkpoint else {}
-            if state.keys() == {"model"}:  # the upload of a site, which has only the shared parameters
+            # The upload of a site, which has only the shared parameters.
+            if state.keys() == {"model"} and not has_substitute:
+                kept = "tensors of model.local" if self.files.keeps_personalised else "state of custom code"
                 raise BadInput(
-                    f"{start.checkpoint}: lacks the tensors of model.local, which stayed at the site; start "
+                    f"{start.checkpoint}: lacks the {kept}, which stayed at the site; start "
                     f"device {self.welcome.device} on the host and with the --folder that it had"
                 )
         except FileNotFoundError as error:
@@ -130,6 +147,13 @@ class Checkpoints:
         for name, part in self.parts.items():
             if name in state and not (start.anew and name in _OF_THE_MOMENT):
                 part.load_state_dict(state[name])
+        attributes = {
+            key: saved
+            for key, saved in state.get(ATTRIBUTES, {}).items()
+            if not (start.anew and key in _OF_THE_MOMENT)
+        }
+        if attributes:
+            self.components.load_state_dict(attributes, is_exact=start.is_exact)
         # No site has the checkpoint of another, so a neighbour sends its parameters instead.
         if start.parameters and self.welcome.experiment.runtime.site_files != "local":
             of_another = self._read(start.parameters)["model"]

@@ -38,6 +38,7 @@ from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.peers.outage_watch import OutageWatch
 from node.radio.radio import RadioState
+from node.records.component_state import ComponentState
 from node.records.outputs import LocalUpdate
 from node.rounds.planner import LocalWork, Planner
 from protocol.host.storage.run_files import device_of_checkpoint
@@ -64,6 +65,7 @@ class Averager:
     faults: PlannedFaults
     watch: Stopwatch
     heartbeats: Heartbeats
+    components: ComponentState
     outages: OutageWatch | None = None
     """Only a site has one."""
     secure: SecureAggregator | None = None
@@ -87,10 +89,13 @@ class Averager:
 
     def __post_init__(self) -> None:
         self._use(self.aggregator)
+        self.components.track("aggregation.correction", self.corrector.correction)
 
     def _use(self, aggregator: Aggregator) -> None:
         model = self.model
         self.aggregator = aggregator
+        if isinstance(aggregator.method, CustomMethod):
+            self.components.track("aggregation.method", aggregator.method.own)
         self.resync = create_resync(aggregator.method, self.peers, self.collective)
         if (
             type(aggregator) is Gossip
@@ -108,6 +113,7 @@ class Averager:
         self._follow_news(round_)
         if self.membership.begin_epoch():  # a device has left or joined
             self.corrector.begin_anew()
+            self.components.track("aggregation.correction", self.corrector.correction)
         if self.radio.sources.has_server:
             self._unmixed = self.radio.sources.checksum(self.model.x)
         self.aggregator.begin_round(round_)

@@ -16,6 +16,7 @@ from node.learning.step_timer import create_timer
 from node.peers.outage import Outage
 from node.peers.outage_watch import OutageWatch
 from node.radio.radio import RadioState
+from node.records.component_state import ComponentState
 from node.rounds.averager import Averager
 from node.rounds.planner import Planner
 from node.transport.transport import Transport
@@ -100,5 +101,6 @@ def create_averager(
         faults=PlannedFaults(experiment.fault, device, membership.wait),
         watch=watch,
         heartbeats=heartbeats,
+        components=ComponentState(experiment, model),
         outages=OutageWatch(outage, peers, membership, control) if outage else None,
     )

@@ -8,6 +8,7 @@ from node.host.checkpoint import State
 from node.rounds.averager import Averager
 from node.rounds.planner import LocalWork
 from protocol.experiment.experiment import Experiment
+from protocol.stored.personalised import ATTRIBUTES
 
 
 class Opening:
@@ -61,6 +62,8 @@ class Opening:
     def state_dict(self) -> State:
         """Return the averager's state before the opening, and the effect of collective calls since then."""
         parts = {name: part.state_dict() for name, part in self._averager.stateful_parts.items()}
+        if attributes := self._averager.components.state_dict():
+            parts[ATTRIBUTES] = attributes
         if not self.has_downlink:
             return {"parts": parts}
         parts["radio"] |= self._radio_before
@@ -77,6 +80,8 @@ class Opening:
         for name, part in averager.stateful_parts.items():
             if state["device"] == averager.peers.device or name == "radio":
                 part.load_state_dict(state["parts"][name])
+        if state["device"] == averager.peers.device:
+            averager.components.load_state_dict(state["parts"].get(ATTRIBUTES, {}))
 
     def load_calls(self, state: State) -> None:
         """Add the time and energy of the saved collective calls to the round that is open."""

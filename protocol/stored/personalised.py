@@ -17,6 +17,18 @@ KEPT_AT_SITE = "kept_at_site"
 """In the metadata of a model that a site has uploaded without those tensors."""
 STATE = "state"
 """In the metadata of a checkpoint: all that is not a tensor, in the format of node/host/checkpoint.py."""
+ATTRIBUTES = "attributes"
+"""The part of a checkpoint with the changed attributes of custom components, which may hold a site's data.
+
+The metadata then have this key too: with the reason why no run can resume from the file, or else empty.
+"""
+
+
+def checkpoint_attributes(file: Path) -> str | None:
+    """Return that entry of a checkpoint's metadata; None if it has none, or cannot be read."""
+    with suppress(BadInput):
+        return TensorFile.read(file).metadata.get(ATTRIBUTES)
+    return None
 
 
 def personalised_tensors(model: TensorFile) -> frozenset[str]:

@@ -27,12 +27,14 @@ from coordinator.results.log.events import (
     Thinned,
     Transferred,
 )
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import clusters_of
 from protocol.host.notes import note
 from protocol.host.storage.checksums import intact_checkpoints
 from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
 from protocol.stored.formats.settings import RELEASE
+from protocol.stored.personalised import checkpoint_attributes
 from protocol.wire.messages.from_coordinator import Resume
 from protocol.wire.messages.from_device import Report
 
@@ -350,6 +352,17 @@ def find_resume_point(
         )
     returned = tuple(sorted(lost | absent))
     return ResumePoint(rounds, starts, returned, spent_j, scheduled, max(wall_s.values()))
+
+
+def require_whole_state(folder: Path, point: ResumePoint) -> None:
+    """Raise BadInput if a checkpoint of a point lacks an attribute of a custom component."""
+    for start in point.devices.values():
+        if (
+            start.checkpoint
+            and start.is_exact
+            and (reason := checkpoint_attributes(folder / start.checkpoint))
+        ):
+            raise BadInput(reason)
 
 
 def _point_of_scripts(events: Iterable[Event], on_event: Callable[[Event], None]) -> ResumePoint:

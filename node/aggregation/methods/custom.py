@@ -55,7 +55,7 @@ class CustomMethod(Method):
         own = call("aggregation.method", name, {}, options)
         if not isinstance(own, Method):
             raise BadInput(f"{self._where}: returns {type(own).__name__}; return a hearsay.Method")
-        self._own, self.reads_each = own, own.reads_each
+        self.own, self.reads_each = own, own.reads_each
         if not hasattr(own, "tensor_shapes"):  # a method may have its own use for the name
             vars(own)["tensor_shapes"] = shapes_of(experiment)
         self.loss = nan
@@ -77,27 +77,27 @@ class CustomMethod(Method):
 
     def state_dict(self) -> dict[str, Any]:
         """Return its state."""
-        return self._own.state_dict()
+        return self.own.state_dict()
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Continue from a checkpoint."""
-        self._own.load_state_dict(state)
+        self.own.load_state_dict(state)
 
     def begin_anew(self) -> None:
         """Pass the call on."""
-        self._own.begin_anew()
+        self.own.begin_anew()
 
     def begin_round(self, x: torch.Tensor) -> None:
         """Pass the call on, and take its bias for this round."""
         self._spec(len(x))
-        self._own.begin_round(x)
-        bias = self._own.bias
+        self.own.begin_round(x)
+        bias = self.own.bias
         self.bias = None if bias is None else self._vector(x, bias, tuple(x.shape), "its bias")
 
     def message(self, x: torch.Tensor, step: GossipStep) -> Message:
         """Return its message as one vector, as one for each receiver, or None."""
         spec, shape = self._spec(len(x))
-        message = self._own.message(x, self._informed(step))
+        message = self.own.message(x, self._informed(step))
         if _is_silence(message, spec) and spec.optional:
             return None
         flatten = self._short_vector if spec.variable else self._vector
@@ -125,7 +125,7 @@ class CustomMethod(Method):
         """Let it change x."""
         _, shape = self._spec(len(x))
         answers.own = answers.own.clone().view(shape)  # it may be x, or a memory that the neighbours share
-        returned = self._own.update_(x, answers, self._informed(step))
+        returned = self.own.update_(x, answers, self._informed(step))
         if returned is not None and returned is not x:
             raise BadInput(
                 f"{self._where}: update_ returns a value; change x in place, for example with x.copy_(new)"
@@ -143,7 +143,7 @@ class CustomMethod(Method):
     def _spec(self, num_values: int) -> tuple[MessageSpec, tuple[int, ...]]:
         """Return its declaration and the shape of a message; it is asked once."""
         if self._declared is None:
-            spec = self._own.message_spec(num_values)
+            spec = self.own.message_spec(num_values)
             if not isinstance(spec, MessageSpec):
                 raise BadInput(
                     f"{self._where}: message_spec returns {type(spec).__name__}; return a hearsay.MessageSpec"

@@ -71,7 +71,7 @@ def variable_title(name: str, scope: dict[str, Any]) -> str:
 def find_variables(others: Iterable[dict[str, Any]]) -> Variables:
     """Return the current variables of users' files and of other modules, and of all that these refer to."""
     scopes = [vars(module) for module in users_modules()]
-    scopes += [one for one in others if "__file__" not in one or _is_users_file(one["__file__"])]
+    scopes += [one for one in others if "__file__" not in one or is_users_file(one["__file__"])]
     copier = VariableCopier({})
     for scope in scopes:
         copier.enter(scope, MAX_COPIED_ITEMS)
@@ -80,7 +80,9 @@ def find_variables(others: Iterable[dict[str, Any]]) -> Variables:
 
 def read_variables(variables: Variables, classes: Iterable[type] = ()) -> Variables:
     """Return the current values of the same owners, and of further classes."""
-    return {id(one): (one, _read(one)) for one in (*(owner for owner, _ in variables.values()), *classes)}
+    return {
+        id(one): (one, read_owner(one)) for one in (*(owner for owner, _ in variables.values()), *classes)
+    }
 
 
 def write_variables(variables: Variables) -> None:
@@ -90,7 +92,7 @@ def write_variables(variables: Variables) -> None:
             owner.update(values)
             continue
         base: Any = type if isinstance(owner, type) else object  # bypasses frozen classes
-        current = _read(owner)
+        current = read_owner(owner)
         for name in current.keys() - values.keys():
             base.__delattr__(owner, name)
         for name, value in values.items():
@@ -115,7 +117,8 @@ def _copy(variables: Variables) -> "VariableCopier":
     return copier
 
 
-def _read(owner: Any) -> dict[str, Any]:  # noqa: ANN401
+def read_owner(owner: Any) -> dict[str, Any]:  # noqa: ANN401
+    """Return the variables of a module's dict, a class, an instance, a function or a cell."""
     if type(owner) is dict:
         return owner.copy()
     values = dict(getattr(owner, "__dict__", ()))
@@ -144,7 +147,7 @@ class VariableCopier:
     def enter(self, owner: object, max_items: int) -> None:
         """Copy the variables of an owner."""
         if id(owner) not in self.variables:
-            values = dict(self._source[id(owner)][1]) if id(owner) in self._source else _read(owner)
+            values = dict(self._source[id(owner)][1]) if id(owner) in self._source else read_owner(owner)
             self.variables[id(owner)] = owner, values
             # A bound method such as `rng.normal` follows the copy of its object, so it comes last.
             for name, value in sorted(values.items(), key=lambda item: type(item[1]) in _METHODS):
@@ -207,7 +210,7 @@ class VariableCopier:
 
     def _function(self, function: Any, max_items: int) -> None:  # noqa: ANN401
         self.copied(getattr(function, "__wrapped__", None), max_items)
-        if not isinstance(function, FunctionType) or not _is_users_file(function.__code__.co_filename):
+        if not isinstance(function, FunctionType) or not is_users_file(function.__code__.co_filename):
             return
         code = function.__code__
         if code.co_name == "__annotate__":  # it evaluates annotations, and holds the namespace of its class
@@ -227,10 +230,11 @@ def _is_named_tuple(value: object) -> bool:
 
 def is_users_class(kind: type) -> bool:
     """Say whether a class comes from a user's file or object file."""
-    return kind in loaded_classes or _is_users_file(getattr(sys.modules.get(kind.__module__), "__file__", ""))
+    return kind in loaded_classes or is_users_file(getattr(sys.modules.get(kind.__module__), "__file__", ""))
 
 
-def _is_users_file(file: str) -> bool:
+def is_users_file(file: str) -> bool:
+    """Say whether a file is that of a custom component, or one of the user's that it imports."""
     return file in custom_files and "-packages/" not in file
 
 

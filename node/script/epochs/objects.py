@@ -1,6 +1,5 @@
 """The objects that a script passes to `peer.epochs`, as plain values and back."""
 
-import random
 from collections.abc import Sequence
 from typing import Any
 
@@ -8,10 +7,9 @@ import numpy as np
 import torch
 
 from node.host.checkpoint import State, forms_of
+from node.learning.global_state.generators import GENERATORS, set_generator_state, state_of
 from node.script.model import as_module
 from protocol.errors import BadInput, RunError
-
-GENERATORS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
 
 
 def is_stateful(one: object) -> bool:
@@ -90,12 +88,8 @@ class Objects:
         match one:
             case _ if self._is_joined(one):
                 return None
-            case torch.Generator() | np.random.RandomState():
-                return one.get_state()
-            case np.random.Generator():
-                return one.bit_generator.state
-            case random.Random():
-                return one.getstate()
+            case _ if isinstance(one, GENERATORS):
+                return state_of(one)
             case torch.Tensor() | np.ndarray():
                 return one
             case dict():
@@ -123,12 +117,8 @@ class Objects:
         match one:
             case _ if self._is_joined(one):
                 pass
-            case torch.Generator() | np.random.RandomState():
-                one.set_state(saved)
-            case np.random.Generator():
-                one.bit_generator.state = saved
-            case random.Random():
-                one.setstate(saved)
+            case _ if isinstance(one, GENERATORS):
+                set_generator_state(one, saved)
             case torch.Tensor():
                 one.detach().copy_(saved)
             case np.ndarray():

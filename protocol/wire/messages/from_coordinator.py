@@ -235,6 +235,11 @@ class Resume(Message):
     is_restart: bool = False
     """Whether a device that joins had taken part before, and is not just late."""
 
+    @property
+    def is_exact(self) -> bool:
+        """Whether the device continues as if it had not been interrupted."""
+        return not (self.parameters or self.joins or self.anew)
+
 
 class CheckpointEvery(Message):
     """Coordinator: write a checkpoint whenever the number of rounds done is a multiple of `rounds`."""

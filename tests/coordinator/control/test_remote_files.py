@@ -281,7 +281,7 @@ def test_local_checkpoints_follow_placeholders(exchange, site):
         for name in (MODEL, CHECKPOINT):
             with pytest.raises(OSError, match="may not write"):
                 write(files.remote, name, bytes(1000))
-        checkpoints = Checkpoints(welcome_to(exchange, runtime=LOCAL), None, files, None, None, {})
+        checkpoints = Checkpoints(welcome_to(exchange, runtime=LOCAL), None, files, None, None, {}, None)
         missing = Resume(rounds=20, checkpoint="checkpoints/device-0-20.safetensors")
         checkpoints.restore(missing.model_copy(update={"joins": True}))
         with pytest.raises(BadInput, match="with the --folder that it had"):

@@ -1,0 +1,110 @@
+"""The state of a device's custom components that have no `state_dict`."""
+# See docs/decisions/failures.md#checkpoints
+
+from collections.abc import Callable, Iterable
+
+import torch
+from torch import nn
+
+from node.host.checkpoint import State
+from node.learning.global_state.attributes import Attributes, Unstorable
+from node.learning.global_state.shared_state import HEARSAY_PACKAGES
+from node.learning.model.flat_model import FlatModel
+from node.learning.model.roles import named_tensors
+from protocol.components.loader import load, short
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import device_parts
+from protocol.host.notes import warn
+from protocol.wire.codecs.number_format import custom_format
+
+MODEL = "model.kind"
+_FACTORIES = (MODEL, "task.kind", "training.optimiser", "aggregation.method", "aggregation.correction")
+"""The components whose result holds the state; the others are called in the rounds, and hold their own."""
+_OF_EVERY_MODULE = vars(nn.Module()).keys()
+_OF_EVERY_OPTIMISER = ("state", "param_groups", "defaults")
+
+
+class ComponentState:
+    """Gives checkpoints the attributes that have changed in the custom components of one device."""
+
+    def __init__(self, experiment: Experiment, model: FlatModel) -> None:
+        self._names = device_parts(experiment)
+        self._model = model
+        self._tracked: dict[str, Attributes] = {}
+        self.samples: Callable[[], Iterable[torch.Tensor]] = tuple
+        """Returns the device's data, which a component may keep, but which no checkpoint gets."""
+        for key, name in self._names.items():
+            if key == "codec.kind":
+                self.track(key, custom_format(name, experiment.codec.options))
+            elif key not in _FACTORIES and not key.startswith("data."):
+                self.track(key, load(key, name))
+
+    def track(self, key: str, component: object) -> None:
+        """Compare the attributes of a new component with its present ones from now on, if it is custom."""
+        if key not in self._names or (key != MODEL and _has_state_dict(component)):
+            return
+        layers = set(map(id, self._model.module.modules()))
+
+        def is_stored_apart(owner: object, name: str) -> bool:
+            if id(owner) in layers:
+                return key != MODEL or (name in _OF_EVERY_MODULE and name != "_modules")
+            return key == "training.optimiser" and owner is component and name in _OF_EVERY_OPTIMISER
+
+        self._tracked[key] = Attributes(component, is_stored_apart)
+
+    def state_dict(self) -> State:
+        """Return the changes of each component that has some, or else the name of what cannot be stored."""
+        state: State = {}
+        outside = self._outside() if self._tracked else {}
+        for key, attributes in self._tracked.items():
+            try:
+                if changes := attributes.changes(outside):
+                    state[key] = changes
+            except Unstorable as error:
+                state[key] = str(error)
+        return state
+
+    def refusal(self, state: State) -> str:
+        """Return why no run can continue exactly from a state; empty if one can.
+
+        A model declares its state itself, so its other attributes may well be results of its last call.
+        """
+        for key, saved in state.items():
+            if isinstance(saved, str) and key != MODEL:
+                return (
+                    f"{self._describe_loss(key, saved)}, so a resumed run would differ; keep tensors and "
+                    "plain values in it, or define state_dict and load_state_dict, and start a new run"
+                )
+        return ""
+
+    def load_state_dict(self, state: State, *, is_exact: bool = True) -> None:
+        """Continue from a checkpoint; raises BadInput. A loss only warns unless `is_exact`."""
+        if is_exact and (refusal := self.refusal(state)):
+            raise BadInput(refusal)
+        for key in sorted(state.keys() & self._tracked.keys()):
+            if isinstance(state[key], str):
+                warn(f"{self._describe_loss(key, state[key])}; all its attributes begin anew")
+                continue
+            try:
+                self._tracked[key].restore(state[key], self._outside())
+            except KeyError as error:
+                raise BadInput(
+                    f"{key} = {short(self._names[key])}: lacks {error.args[0]}, which it had at the "
+                    "checkpoint; undo the change to its code, or start a new run"
+                ) from error
+
+    def _describe_loss(self, key: str, attribute: str) -> str:
+        return f"{key} = {short(self._names[key])}: {attribute} has changed, and no checkpoint can store it"
+
+    def _outside(self) -> dict[str, object]:
+        model = self._model
+        parts = dict(model.module.named_modules()) | named_tensors(model.module)
+        samples = {f"samples {number}": one for number, one in enumerate(self.samples())}
+        return {f"model.{name}": one for name, one in parts.items()} | samples | {"x": model.x}
+
+
+def _has_state_dict(component: object) -> bool:
+    """Return whether a component stores its own state; an inherited method misses the user's attributes."""
+    method = getattr(type(component), "state_dict", None)
+    return method is not None and method.__module__.partition(".")[0] not in (*HEARSAY_PACKAGES, "torch")
