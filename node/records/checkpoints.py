@@ -31,7 +31,7 @@ _OF_THE_MOMENT = (
     "aggregation.method",
     "aggregation.correction",
 )
-"""The parts of a checkpoint, and the custom components, that no longer fit once the other devices have gone on."""
+"""The parts and custom components whose state no longer fits once the other devices have gone on."""
 
 
 @dataclass

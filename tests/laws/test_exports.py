@@ -1,13 +1,16 @@
 """An export computes what the trained model computes."""
 
+import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
 
+import hearsay
 from node.learning.model.model_file import save_model
 from node.script.model import adopt
 from node.workloads.export import export_model
 from protocol.experiment.sections.learning import Model
+from tests.laws.parts import Plain, rows
 from tests.support.pretrained import tiny_for_images, tiny_llama
 from tests.support.rehearsal import scripted
 
@@ -128,3 +131,26 @@ def test_a_method_that_computes_what_it_saves_is_exported_with_a_warning(base, t
     export_model(scripted(), tmp_path, 0, tmp_path / "ours")
     assert load_file(tmp_path / "ours/adapter_model.safetensors")
     assert "warning: " in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_an_export_computes_what_the_saved_models_do(runs, tmp_path):
+    run = hearsay.load(runs.stopped if runs.seed % 2 else runs.whole)
+    saved = [load_file(file) for file in sorted(run.folder.glob("device-*.safetensors"))]
+    if "model.local" in runs.settings or run.experiment.aggregation.clusters > 1:
+        device = runs.seed % len(saved)
+        state = saved[device]
+    elif run.experiment.aggregation.kind == "server":
+        device, state = "mean", saved[0]
+    else:
+        device, weights = "mean", run.devices["num_samples"].fillna(1)
+        means = {name: np.average([one[name] for one in saved], 0, weights) for name in saved[0]}
+        state = {name: torch.tensor(mean) for name, mean in means.items()}
+    folder = run.save_model(tmp_path / "export", device=device)
+    trained, exported, x = Plain(), Plain(), torch.tensor(rows(0)[0])
+    trained.load_state_dict(state)
+    exported.load_state_dict(load_file(folder / "model.safetensors"))
+    torch.testing.assert_close(exported(x), trained(x))
+    if not runs.has_script:
+        _, probabilities = torch.export.load(folder / "model.pt2").module()(x)
+        torch.testing.assert_close(probabilities, trained(x).softmax(1))

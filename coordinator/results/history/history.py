@@ -341,7 +341,7 @@ class History(Attendance):
     @property
     def metrics(self) -> list[str]:
         """Names of the task's metrics, in the order of the first evaluation."""
-        evaluations = (*self.devices, *self.stop_scores.values())
+        evaluations: list[DeviceTotals | Scored] = [*self.devices, *self.stop_scores.values()]
         return list(dict.fromkeys(name for one in evaluations for name in one.metrics))
 
     def last_evaluation(self, device: int) -> DeviceTotals | Scored:
