@@ -22,6 +22,7 @@ from node.aggregation.methods.method import (
     placeholder,
 )
 from node.host.checkpoint import read_checkpoint, write_checkpoint
+from node.learning.global_state.attributes import Attributes, Unstorable, has_state_dict
 from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -64,11 +65,10 @@ def check_contract(
     trial, resumed = (_Trial(experiment, options, pairs, apart, values) for _ in range(2))
     # A method that sends less than its parameters may rely on the common initial model of a run.
     start = apart if trial.sends_all and not server else torch.zeros_like(apart)
+    attributes = [Attributes(method.own) for method in trial.methods]
     before = trial.run(start, range(10))
-    with TemporaryDirectory() as folder:
-        for method, other in zip(trial.methods, resumed.methods, strict=True):
-            write_checkpoint(Path(folder) / "state", method.state_dict())
-            other.load_state_dict(deepcopy(read_checkpoint(Path(folder) / "state", apart.device)))
+    for method, changed, other in zip(trial.methods, attributes, resumed.methods, strict=True):
+        _resume_(other, method, changed)
     after, again = (each.run(before, range(10, 20)) for each in (trial, resumed))
     if server:
         distances = [(xs[0] - apart.mean(0)).norm() for xs in (after, start)]
@@ -76,6 +76,20 @@ def check_contract(
     else:
         assert after.var(0).sum() < apart.var(0).sum(), "20 gossip steps bring the devices no closer"
     assert torch.equal(after, again), "a resumed run differs; return its whole state from state_dict"
+
+
+def _resume_(new: CustomMethod, old: CustomMethod, attributes: Attributes) -> None:
+    """Give a new method the state of an old one through a checkpoint, as a resume does."""
+    try:
+        changes = {} if has_state_dict(old.own) else attributes.changes({})
+    except Unstorable as error:
+        raise AssertionError(f"no checkpoint can store {error}; define state_dict") from error
+    with TemporaryDirectory() as folder:
+        write_checkpoint(Path(folder) / "state", {"state": old.state_dict(), "changes": changes})
+        saved = deepcopy(read_checkpoint(Path(folder) / "state", torch.device("cpu")))
+    of_new = Attributes(new.own)
+    new.load_state_dict(saved["state"])
+    of_new.restore(saved["changes"], {})
 
 
 @dataclass

@@ -49,7 +49,7 @@ class Correction(ABC):
     """Whether `after` ignores `y`, and neither changes nor keeps `x`."""
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state for a checkpoint. By default it contains only the bias."""
+        """Return the state for a checkpoint. Without this method, it has the attributes that have changed."""
         return {"bias": self.bias}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:

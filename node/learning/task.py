@@ -126,7 +126,7 @@ class Task(ABC):
         return ""
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state for a checkpoint: tensors, numbers, strings, lists and dicts."""
+        """Return the state for a checkpoint. Without this method, it has the attributes that have changed."""
         return {}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:  # noqa: B027  # optional

@@ -7,8 +7,7 @@ import torch
 from torch import nn
 
 from node.host.checkpoint import State
-from node.learning.global_state.attributes import Attributes, Unstorable
-from node.learning.global_state.shared_state import HEARSAY_PACKAGES
+from node.learning.global_state.attributes import Attributes, Unstorable, has_state_dict
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
 from protocol.components.loader import load, short
@@ -42,7 +41,7 @@ class ComponentState:
 
     def track(self, key: str, component: object) -> None:
         """Compare the attributes of a new component with its present ones from now on, if it is custom."""
-        if key not in self._names or (key != MODEL and _has_state_dict(component)):
+        if key not in self._names or (key != MODEL and has_state_dict(component)):
             return
         layers = set(map(id, self._model.module.modules()))
 
@@ -102,9 +101,3 @@ class ComponentState:
         parts = dict(model.module.named_modules()) | named_tensors(model.module)
         samples = {f"samples {number}": one for number, one in enumerate(self.samples())}
         return {f"model.{name}": one for name, one in parts.items()} | samples | {"x": model.x}
-
-
-def _has_state_dict(component: object) -> bool:
-    """Return whether a component stores its own state; an inherited method misses the user's attributes."""
-    method = getattr(type(component), "state_dict", None)
-    return method is not None and method.__module__.partition(".")[0] not in (*HEARSAY_PACKAGES, "torch")

@@ -96,6 +96,13 @@ class Cache(hearsay.Method):
         x.copy_(torch.stack([x, *(one for kept in self.models.values() for one in kept)]).mean(0))
 
 
+class Hoarding(hearsay.Method):
+    """Keeps objects that no checkpoint can contain."""
+
+    def update_(self, x, answers, step):
+        self.heard = list(answers.neighbours())
+
+
 class Drift(hearsay.Correction):
     """Adds a moving average of what the mixing has changed."""
 

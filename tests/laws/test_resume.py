@@ -1,9 +1,12 @@
 """A resumed run equals the uninterrupted one."""
 
+import shutil
+
 import numpy as np
 import pytest
 
 import hearsay
+from tests.laws.experiments import BUILT_IN, COMMON, HERE, write
 from tests.support.runs import parameters
 
 OF_THE_HOST = ["wall_s", "bytes_sent"]
@@ -17,4 +20,18 @@ def test_a_resumed_run_equals_the_uninterrupted_one(runs):
     assert resumed.clients.equals(whole.clients), runs.settings
     assert resumed.rounds.drop(columns=OF_THE_HOST).equals(whole.rounds.drop(columns=OF_THE_HOST)), (
         runs.settings
+    )
+
+
+@pytest.mark.long
+def test_an_attribute_that_cannot_be_stored_refuses_the_resume_by_name(shell, tmp_path):
+    shutil.copyfile(HERE / "parts.py", tmp_path / "parts.py")
+    settings = COMMON | BUILT_IN | {"aggregation.method": "parts:Hoarding", "transport.kind": "memory"}
+    write(tmp_path / "experiment.toml", settings)
+    assert shell("run", tmp_path / "experiment.toml", "--out", tmp_path / "run", "--no-figure")[0] == 0
+    before = parameters(tmp_path / "run"), (tmp_path / "run/summary.json").read_text()
+    code, _, stderr = shell("resume", tmp_path / "run", "--rounds", 12)
+    assert (code, "aggregation.method" in stderr, "self.heard" in stderr) == (2, True, True), stderr
+    np.testing.assert_equal(
+        (parameters(tmp_path / "run"), (tmp_path / "run/summary.json").read_text()), before
     )

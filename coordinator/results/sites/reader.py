@@ -13,7 +13,7 @@ from coordinator.results.log.events import Scheduled, sum_by_way
 from coordinator.results.sites.log_format import LOG_FORMAT, PROCESS_FILES, SETUP, Header, Trimmed
 from coordinator.results.sites.ranks import join_reports, join_samples
 from protocol.errors import BadInput
-from protocol.host.storage.files import is_file
+from protocol.host.storage.files import is_file, list_folder, visible_folders
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.stored.rank import Rank, read_rank, run_of_rank
 from protocol.stored.site import SITE, SITE_LOG
@@ -123,7 +123,7 @@ def sites_in(folder: Path) -> list[Path]:
             return [folder]
         if (folder / EXPERIMENT).is_file():
             return []
-        return sorted(place.parent for place in folder.glob(f"*/{SITE_LOG}") if place.is_dir())
+        return [place for place in visible_folders(folder) if is_site(place)]
     except OSError:  # the readers of runs say what is wrong with the folder
         return []
 
@@ -207,7 +207,8 @@ def _with_all_ranks(site: SiteRecord, rank: Rank, logs: dict[tuple[str, int], Pr
 
 def _read_site(folder: Path) -> SiteRecord | None:
     check_format(folder)
-    files = {file.stem.rpartition("-")[2]: file for file in (folder / SITE_LOG).glob(PROCESS_FILES)}
+    logs = (file for file in list_folder(folder / SITE_LOG) if file.match(PROCESS_FILES))
+    files = {file.stem.rpartition("-")[2]: file for file in logs}
     read = (_read_process(files[number]) for number in sorted(filter(str.isdecimal, files), key=int))
     processes = tuple(process for process in read if process)
     for process in processes[1:]:

@@ -194,7 +194,7 @@ class Method(ABC):
         return MessageSpec()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state for a checkpoint: all that the method keeps between rounds."""
+        """Return the state for a checkpoint. Without this method, it has the attributes that have changed."""
         return {}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:  # noqa: B027  # most methods keep nothing

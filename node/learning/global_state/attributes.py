@@ -38,6 +38,7 @@ from node.learning.global_state.module_variables import (
     read_owner,
 )
 from node.learning.global_state.object_state import state_hash
+from node.learning.global_state.shared_state import HEARSAY_PACKAGES
 from node.learning.task import Samples
 from protocol.errors import RunError
 
@@ -53,6 +54,12 @@ _OMITTED = ("omitted", None)
 
 class Unstorable(Exception):  # the name says what the value is
     """A value has changed, and a checkpoint cannot contain it."""
+
+
+def has_state_dict(component: object) -> bool:
+    """Return whether a component stores its own state; an inherited method misses the user's attributes."""
+    method = getattr(type(component), "state_dict", None)
+    return method is not None and method.__module__.partition(".")[0] not in (*HEARSAY_PACKAGES, "torch")
 
 
 class Attributes:

@@ -11,6 +11,7 @@ import numpy.typing as npt
 from protocol.errors import BadInput
 from protocol.host.extras import needs
 from protocol.host.storage.decompression import check_size
+from protocol.host.storage.files import list_folder
 
 SUFFIXES = (".parquet", ".arrow")
 _OWNER = re.compile(r"^(datasets--(.+--)?|.+___)")
@@ -29,7 +30,7 @@ def find_splits(name: str, folder: Path) -> dict[str, Path]:
         file
         for place in sorted(places, key=lambda place: _set_in(place.name) != _plain(name))
         if _plain(name) in _plain(place.name)
-        for file in sorted(place.rglob("*"))
+        for file in _files_below(place)
         if file.suffix in SUFFIXES and not file.name.startswith("cache-")
         if not any(_is_other_set(part, name) for part in file.relative_to(place.parent).parts)
     ]
@@ -39,6 +40,12 @@ def find_splits(name: str, folder: Path) -> dict[str, Path]:
         if file := next((file for file in files if named.search(f"{file.parent.name}/{file.name}")), None):
             found[split] = file
     return found
+
+
+def _files_below(folder: Path) -> Iterator[Path]:
+    """Yield the files below a folder in their order; raises BadInput for a folder that cannot be read."""
+    for path in list_folder(folder):
+        yield from _files_below(path) if path.is_dir(follow_symlinks=False) else [path]
 
 
 def read_images(file: Path) -> tuple[npt.NDArray[np.uint8], npt.NDArray[np.uint8]]:

@@ -18,6 +18,7 @@ from protocol.host.downloading import wait_for_download
 from protocol.host.extras import require_extra
 from protocol.host.notes import say
 from protocol.host.storage.cache import cache_folder
+from protocol.host.storage.files import list_folder
 
 CONFIG = "config.json"
 WEIGHTS = "model.safetensors"
@@ -88,9 +89,10 @@ def _link(model: Model, revision: str) -> Path:
 
 
 def _checked(model: Model, folder: Path) -> Path:
-    if not (folder / CONFIG).is_file():
+    names = [file.name for file in list_folder(folder) if file.exists()]
+    if CONFIG not in names:
         raise refusal(model, f"has no {CONFIG}; name a complete transformers model")
-    if not any(folder.glob(f"{WEIGHTS}*")):
+    if not any(name.startswith(WEIGHTS) for name in names):
         raise refusal(model, f"has no {WEIGHTS}, and pickles are never read; save it with save_pretrained")
     return folder
 

@@ -61,6 +61,26 @@ def is_file(path: Path) -> bool:
         return False
 
 
+def list_folder(folder: Path) -> list[Path]:
+    """Return the sorted paths in a folder, or none if it is no folder; raises BadInput if it is unreadable.
+
+    `Path.glob` would take such a folder for an empty one. The `lost+found` of a file system is left out.
+    """
+    try:
+        return sorted(path for path in folder.iterdir() if path.name != "lost+found")
+    except FileNotFoundError, NotADirectoryError:
+        return []
+    except OSError as error:
+        raise BadInput(
+            f"{folder}: cannot be read ({error.strerror}); grant access, or move it away"
+        ) from error
+
+
+def visible_folders(folder: Path) -> list[Path]:
+    """Return the folders in a folder that are neither hidden nor empty; raises as `list_folder` for each."""
+    return [one for one in list_folder(folder) if not one.name.startswith(".") and list_folder(one)]
+
+
 def require_small(file: Path, remedy: str, max_bytes: float = MAX_SMALL_BYTES) -> None:
     """Raise BadInput if a file is too large to be read whole. Its reader reports any other problem."""
     try:
