@@ -1,4 +1,4 @@
-"""The custom components of experiments.py. Each keeps some state in attributes, and none has a `state_dict`."""
+"""The custom components of experiments.py. Each keeps state in attributes, and none has a `state_dict`."""
 
 import logging
 import os

@@ -32,7 +32,6 @@ from node.host.checkpoint import State, forms_of
 from node.learning.global_state.generators import GENERATORS, new_generator, set_generator_state, state_of
 from node.learning.global_state.module_variables import (
     GLOBAL_GENERATORS,
-    MAX_COPIED_ITEMS,
     is_users_class,
     is_users_file,
     read_owner,
@@ -78,9 +77,12 @@ class Attributes:
         self._paths: dict[int, str] = {}
         self._entries: dict[str, dict[Any, object]] = {}
         self._hashes: dict[str, object] = {}
-        self._add(root, "self", is_in_library=False)
+        waiting = deque([(root, "self", False)])
+        while waiting:
+            waiting.extend(self._add(*waiting.popleft()))
 
-    def _add(self, one: object, path: str, *, is_in_library: bool) -> None:
+    def _add(self, one: object, path: str, is_in_library: bool) -> Iterator[tuple[object, str, bool]]:
+        """Note the present state of a part, and yield the arguments for the parts that it holds."""
         if _is_value(one) or id(one) in self._paths:
             return
         self._objects[path], self._paths[id(one)] = one, path
@@ -94,13 +96,12 @@ class Attributes:
                 return
             is_in_library = True
         self._entries[path] = entries
-        if len(entries) > MAX_COPIED_ITEMS:  # probably data, and too long to look into each entry
-            self._hashes[path] = _content_hash(one)
-            return
         for number, (key, value) in enumerate(entries.items()):
-            step = f"[{key!r}]" if _is_value(key) else f"[entry {number}]"
-            self._add(key, f"{path}[key {number}]", is_in_library=is_in_library)
-            self._add(value, path + (step if _is_container(one) else f".{key}"), is_in_library=is_in_library)
+            if not _is_value(key):
+                yield key, f"{path}[key {number}]", is_in_library
+            if not _is_value(value):
+                step = f"[{key!r}]" if _is_value(key) else f"[entry {number}]"
+                yield value, path + (step if _is_container(one) else f".{key}"), is_in_library
 
     def _entries_of(self, one: Any) -> dict[Any, object] | None:  # noqa: ANN401
         """Return the items of a container, or the attributes of an object; None if it has neither."""
@@ -130,13 +131,13 @@ class Attributes:
         """Return what restores a part; None if it is as it was."""
         if isinstance(one, Iterator) and not _is_stateless(one) and path not in self._entries:
             raise Unstorable(f"{path} (an iterator)")  # nothing shows whether it has advanced
-        is_altered = path in self._hashes and self._hashes[path] != _content_hash(one)
         if path not in self._entries:
-            return packer.content(one, path) if is_altered and not packer.is_outside(one) else None
+            is_own = path in self._hashes and not packer.is_outside(one)
+            return packer.content(one, path) if is_own and self._hashes[path] != _content_hash(one) else None
         before, now = self._entries[path], self._entries_of(one) or {}
         if _is_container(one):
             is_same = len(now) == len(before) and all(map(_is_same, _flat(now), _flat(before)))
-            return None if is_same and not is_altered else packer.content(one, path)
+            return None if is_same else packer.content(one, path)
         changed = (name for name in now if name not in before or not _is_same(now[name], before[name]))
         packed = {name: packer.pack(now[name], f"{path}.{name}") for name in changed}
         assigned = {name: value for name, value in packed.items() if value is not _OMITTED}
@@ -309,10 +310,11 @@ def _content_hash(one: object) -> object:
     """Return what changes with an object's content; `state_hash` alone reads only samples of large arrays."""
     if isinstance(one, GENERATORS):
         return state_hash(state_of(one))
-    if isinstance(one, torch.Tensor):
-        return state_hash(one), one.is_inference() or one._version
+    if isinstance(one, torch.Tensor) and not (one.is_meta or one.is_quantized or one.is_nested):
+        values = one.detach().to_dense().resolve_conj().resolve_neg().cpu().contiguous()
+        return one.shape, crc32(values.reshape(-1).view(torch.uint8).numpy().data)  # NumPy lacks bfloat16
     if isinstance(one, np.ndarray) and not one.dtype.hasobject:
-        return one.shape, crc32(np.ascontiguousarray(one).view(np.uint8))
+        return one.shape, crc32(one.tobytes())
     return state_hash(one)
 
 

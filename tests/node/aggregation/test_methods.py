@@ -282,11 +282,17 @@ class Idle(hearsay.Method):
 class Shrinks(hearsay.Method):
     def update_(self, x, answers, step): x *= 0.9
 
-class Forgets(hearsay.Method):
+class Counts(hearsay.Method):
     steps = 0
     def update_(self, x, answers, step):
         self.steps += 1
         answers.mix_(x, 1 / (1 + self.steps))
+
+class Forgets(Counts):
+    def state_dict(self): return {}
+
+class Hoards(Counts):
+    def begin_round(self, x): self.late = object()
 
 def nothing(): pass
 """
@@ -301,6 +307,7 @@ def nothing(): pass
         ("Idle", AssertionError, "no closer"),
         ("Shrinks", AssertionError, "although they are equal"),
         ("Forgets", AssertionError, "a resumed run differs"),
+        ("Hoards", AssertionError, "self.late"),
     ],
 )
 def test_broken_contracts(tmp_path, name, error, message):
