@@ -111,7 +111,9 @@ def _download(model: Model) -> Path:
             say(f"{name}: downloading {num_bytes / 1e6:,.0f} MB")
         # The configuration comes last, since it marks a complete download.
         for file in sorted(files, key=lambda file: file.filename == CONFIG):
-            path = hf_hub_download(name, file.filename, revision=file.commit_hash, tqdm_class=progress)
+            hf_hub_download(name, file.filename, revision=file.commit_hash, tqdm_class=progress)
+        # This records the commit of the revision in the hub's cache, which a load without a network needs.
+        return Path(snapshot_download(name, revision=revision, tqdm_class=progress, **_WANTED))
     except HearsayError:
         raise
     except errors.HFValidationError as error:
@@ -120,7 +122,6 @@ def _download(model: Model) -> Path:
         ) from error
     except Exception as error:  # of the hub's client, of its HTTP library, or of the disk
         raise refusal(model, _explain(model, error)) from error
-    return Path(path).parent
 
 
 def _fetched_by_others(model: Model) -> Path | None:

@@ -316,5 +316,10 @@ def test_broken_contracts(tmp_path, name, error, message):
         testing.check_method(f"{tmp_path}/broken_methods.py:{name}")
 
 
+def test_a_method_needs_no_state_dict(tmp_path):
+    (tmp_path / "broken_methods.py").write_text(BROKEN)
+    testing.check_method(f"{tmp_path}/broken_methods.py:Counts")
+
+
 def test_example_keeps_the_contract():
     testing.check_method(f"{ROOT}/examples/lab/method.py:Wary", {"reach": 5.0})

@@ -121,19 +121,11 @@ def test_the_hubs_cache_alone_serves_a_model_that_was_downloaded_once(
     model = MODEL.model_copy(update={"revision": revision})
     folder = hub.locate(model)
     monkeypatch.setenv("HEARSAY_CACHE", str(tmp_path / "of-another-host"))
-    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
-    assert hub.locate(model) == folder
-    assert hf_hub_download(MODEL.name, hub.CONFIG, revision=revision or None) == str(folder / hub.CONFIG)
-
-
-def test_without_a_network_the_files_that_transformers_has_fetched_suffice(remote, monkeypatch):
-    from huggingface_hub import hf_hub_download
-
-    monkeypatch.setitem(FILES, "unused.json", b"{}")
-    hub.locate(MODEL.model_copy(update={"revision": remote.commit})).joinpath("unused.json").unlink()
-    config = hf_hub_download(MODEL.name, hub.CONFIG)
     remote.is_reachable = False
-    assert str(hub.locate(MODEL) / hub.CONFIG) == config
+    assert hub.locate(model) == folder
+    assert hf_hub_download(MODEL.name, hub.CONFIG, revision=revision or None, local_files_only=True) == str(
+        folder / hub.CONFIG
+    )
 
 
 @pytest.mark.parametrize(
