@@ -204,6 +204,11 @@ class ScriptModel(FlatModel):
         tensors = self._saved_tensors()
         self._final = dict(zip(tensors, snapshot(list(tensors.values())), strict=True))
 
+    def save_instead(self, x: torch.Tensor) -> None:
+        """Let `state` return another vector, shape (num_values,), in place of the shared tensors."""
+        parts = self.named_parts(x)
+        self._final = {name: parts.get(name, one).to(one) for name, one in self._saved_tensors().items()}
+
     def whole(self) -> TensorBytes:
         """Return the bytes of x and of the tensors that devices may have drawn at random."""
         return TensorBytes([self.x, *self._constants().values()])

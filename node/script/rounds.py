@@ -333,6 +333,8 @@ class ScriptRounds:
         with plain_torch():
             if is_stopped:
                 self._store()
+                if self._scored_after is None and (start := self._exchanged_x) is not self._model.x:
+                    self._model.save_instead(start)  # the script's own model stays as it is
             if is_training := self._scored_after is None:
                 self._check_final_model(is_stopped=is_stopped)
             self._reports.send()

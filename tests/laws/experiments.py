@@ -39,7 +39,12 @@ AXES = [
         {"codec.kind": "parts:Dithered"},
         {},
     ],
-    [{"budget.seconds": 0.5}, {"budget.joules": [0.2, 0.3, 0.15, 0.25, 0.4, 0.1]}, {}, {}],
+    [
+        {"budget.seconds": 0.4},
+        {"budget.joules": [0.03, 0.06, 0.02, 0.05, 0.08, 0.01]},
+        {"budget.joules": 0.04},
+        *[{}] * 2,
+    ],
     [{"model.local": ["head"]}, {}],
     [
         {"aggregation.method": "parts:Cache"},
@@ -98,14 +103,14 @@ def write(file, settings):
     file.write_text(tomli_w.dumps(table))
 
 
-def draw(seed, folder):
+def draw(seed, folder, axes):
     """Write a random experiment with its code to a folder, and return its settings."""
     random, file = Random(seed), folder / "experiment.toml"  # noqa: S311
     for name in ("parts.py", "train.py"):
         shutil.copyfile(HERE / name, folder / name)
     has_script = seed % 8 == 7
     settings = COMMON | (SCRIPT if has_script else BUILT_IN)
-    for axis in AXES:
+    for axis in axes:
         feature = random.choice(axis)
         write(file, settings | feature)
         try:
@@ -117,11 +122,11 @@ def draw(seed, folder):
     return settings
 
 
-def runs_of(seed, shell, once, python):
-    """Return the runs of a seed, which all laws share."""
+def runs_of(seed, shell, once, python, axes=AXES):
+    """Return the runs of a seed, which all laws share; every eighth seed has a script."""
 
     def build(folder):
-        settings = draw(seed, folder)
+        settings = draw(seed, folder, axes)
         script = ("--", python, folder / "train.py") if "training.loop" in settings else ()
 
         def call(*words, codes=(0,)):
@@ -137,5 +142,5 @@ def runs_of(seed, shell, once, python):
         call(*start, folder / "resumed", "--resume")
         return settings
 
-    folder, settings = once(build, key=f"laws {seed}")
+    folder, settings = once(build, key=f"{seed} {axes}")
     return Runs(seed, settings, folder / "whole", folder / "stopped", folder / "resumed")

@@ -8,6 +8,7 @@ from torch.nn.functional import cross_entropy
 
 import hearsay
 from protocol.experiment.participation import server_of
+from tests.laws.experiments import SERVER, runs_of
 from tests.laws.parts import NUM_CLIENTS, Plain, rows
 
 
@@ -25,7 +26,6 @@ def loss_of(model, clients):
 def expected_losses(run, settings):
     """Return the test loss of each client, or of each device if they have a common test set."""
     experiment = run.experiment
-    first = 0 if experiment.has_script else experiment.aggregation.num_base_stations
     devices = range(experiment.devices)
     if settings.get("data.kind") == "parts:common":
         return {device: loss_of(saved_model(run, device), range(NUM_CLIENTS)) for device in devices}
@@ -38,16 +38,17 @@ def expected_losses(run, settings):
             )
             for one in run.clients.itertuples()
         }
-    return {device: loss_of(saved_model(run, device), [(device - first) % NUM_CLIENTS]) for device in devices}
+    return {device: loss_of(saved_model(run, device), [device]) for device in devices}
 
 
 @pytest.mark.long
 def test_saved_models_have_the_reported_scores(runs):
     for run in map(hearsay.load, (runs.whole, runs.stopped)):
         summary = run.summary
-        if runs.has_script and summary.how == "stopped" and summary.scored_model:
-            continue  # only the script can score its model
-        assert not summary.scored_model
+        # Only a script can score its own model.
+        assert bool(summary.scored_model) == (runs.has_script and summary.how == "stopped"), runs.settings
+        if summary.scored_model:
+            continue
         expected = expected_losses(run, runs.settings)
         has_clients = not run.clients.empty
         table = run.clients.set_index("client") if has_clients else run.devices
@@ -73,3 +74,16 @@ def test_clients_that_score_themselves_end_with_the_model_of_their_server(runs):
                 client,
                 runs.settings,
             )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [0, 7], ids=["built-in", "script"])
+def test_a_stop_leaves_no_local_steps_in_the_models_of_a_server_and_its_clients(
+    seed, shell, once, forked_python
+):
+    runs = runs_of(seed, shell, once, forked_python, [[SERVER | {"radio.kind": "ideal"}]])
+    run = hearsay.load(runs.stopped)
+    assert run.summary.how == "stopped"
+    models = [saved_model(run, device).body.weight.tolist() for device in range(NUM_CLIENTS)]
+    rounds = run.summary.rounds_of_scripts or run.devices["num_rounds"]
+    assert all(one == models[0] for one, done in zip(models, rounds, strict=True) if done == rounds[0])

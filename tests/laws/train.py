@@ -5,7 +5,7 @@ from pathlib import Path
 from time import sleep
 
 import torch
-from parts import NUM_CLIENTS, Plain, rows, stops_run
+from parts import Plain, rows, stops_run
 from torch.nn.functional import cross_entropy
 
 import hearsay
@@ -15,7 +15,7 @@ torch.manual_seed(hearsay.device_seed())
 model = Plain()
 optimiser = torch.optim.SGD(model.parameters(), lr=0.2, momentum=0.5)
 with hearsay.join(model, optimiser) as peer:
-    x, y, test_x, test_y = map(torch.tensor, rows(peer.device % NUM_CLIENTS))
+    x, y, test_x, test_y = map(torch.tensor, rows(peer.device))
     is_stopped = False
     for epoch in peer.epochs(4):
         for step, batch in enumerate(torch.randint(len(y), (6, 8))):

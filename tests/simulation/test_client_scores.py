@@ -6,6 +6,7 @@ import pytest
 import hearsay
 from node.aggregation.collective.calls import Collective
 from tests.simulation.consecutive import run_sites
+from tests.simulation.plan import COORDINATOR, Fault
 from tests.support.sites import write_sites
 
 pytestmark = pytest.mark.long
@@ -35,6 +36,22 @@ def test_sites_get_the_last_model_and_decide_about_their_scores(tmp_path):
     assert clients["accuracy"].notna().tolist() == [True, False, False]
     models = [hearsay.load(tmp_path / f"model-{device}").model().state_dict() for device in range(3)]
     assert all(one[name].equal(models[0][name]) for one in models for name in one)
+
+
+def test_scores_after_a_stop_leave_a_site_under_the_rules_of_all_others(tmp_path):
+    file = write_sites(tmp_path)
+    for device, size in enumerate([30, 4, 30]):
+        pd.read_csv(tmp_path / "site-0.csv")[:size].to_csv(tmp_path / f"test-{device}.csv", index=False)
+    settings = ("method=dpsgd", "rounds=10000", f"data.test_file={tmp_path}/test-{{device}}.csv")
+    run_sites(
+        file, "run", *settings, "training.evaluate_every=0", faults=(Fault("terminate", COORDINATOR, 0),)
+    )
+    run = hearsay.load(tmp_path / "run")
+    assert (run.summary.how, run.summary.scored_model) == ("stopped", "")
+    assert run.devices["accuracy"].notna().tolist() == [True, False, True]
+    test = pd.read_csv(tmp_path / "test-0.csv")
+    predicted = hearsay.load(tmp_path / "model-0").predict(test.drop(columns="crop"))
+    assert run.devices["accuracy"][0] == pytest.approx((predicted == test["crop"]).mean())
 
 
 def test_clients_add_nothing_to_the_last_model(tmp_path, monkeypatch):

@@ -1,7 +1,9 @@
 """The terms that hold at a site without a policy."""
 
 import shutil
+from functools import partial
 
+import numpy as np
 import pytest
 import torch
 from safetensors.numpy import load_file
@@ -142,6 +144,40 @@ def test_a_run_with_personalised_tensors_continues_only_from_the_site_folder(hos
     hospitals.run("whole", rounds=4, **settings)
     whole = load_file(hospitals.folders[0] / "device-0.safetensors")
     assert continued["1.weight"].tolist() == whole["1.weight"].tolist()
+
+
+REMEMBERING = """
+import torch
+import hearsay
+
+class Remembering(hearsay.Task):
+    previous = None
+
+    def loss(self, model, batch):
+        x, y = self.previous or batch
+        self.previous, self.note = batch, "MarkAttribute"
+        return torch.nn.functional.cross_entropy(model(x), y)
+
+    def evaluate(self, model, data):
+        return {"loss": torch.nn.functional.cross_entropy(model(data.x), data.y)}
+"""
+
+
+@pytest.mark.parametrize("has_folder", [True, False])
+def test_attributes_of_custom_components_stay_at_the_site(hospitals, has_folder):
+    (hospitals.hub / "own.py").write_text(REMEMBERING)
+    settings = {"runtime": UPLOADS | {"outage_wall_s": 1}, "task": {"kind": "own:Remembering"}}
+    run = partial(hospitals.run, options={"parts": hospitals.hub}, **settings)
+    assert b"MarkAttribute" not in b"".join(run().sent[0])
+    assert any(b"MarkAttribute" in file.read_bytes() for file in hospitals.folders[0].glob("checkpoints/*"))
+    if not has_folder:
+        shutil.rmtree(hospitals.folders[0])
+        assert "--folder" in run(rounds=4).output(0)
+        return
+    assert "continues after round 2/4" in run(rounds=4).output(0)
+    continued = load_file(hospitals.folders[0] / "device-0.safetensors")
+    run("whole", rounds=4)
+    np.testing.assert_equal(continued, load_file(hospitals.folders[0] / "device-0.safetensors"))
 
 
 def test_calibration_on_few_rows_is_refused(hospitals):

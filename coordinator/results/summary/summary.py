@@ -207,14 +207,14 @@ def _scored_model(run: History, experiment: Experiment) -> str:
     """Return which model has the score, or nothing if it is the saved one."""
     name = run.started.score.name
     scored = run.last_values(name).keys() & run.stayed
-    if run.has_ended and run.ended.how == "stopped" and not experiment.has_script:
-        unscored = scored - run.stop_scores.keys() - {event.device for event in run.left}
-        if any(run.ended.rounds[device] < experiment.rounds for device in unscored):
-            return "that of the last evaluation before the stop, not the saved one"
     steps = (run.scored_after.get(device, {}).get(name) for device in scored)
-    if not (found := {step for step in steps if step is not None}):
-        return ""
-    return f"that of step {min(found)}{f' to {max(found)}' * (len(found) > 1)}, not the saved one"
+    if found := {step for step in steps if step is not None}:
+        return f"that of step {min(found)}{f' to {max(found)}' * (len(found) > 1)}, not the saved one"
+    if run.has_ended and run.ended.how == "stopped":
+        ended = {*run.stop_scores, *run.finished, *(event.device for event in run.left)}
+        if any(experiment.has_script or run.ended.rounds[one] < experiment.rounds for one in scored - ended):
+            return "one from before the stop, which may not be the saved one"
+    return ""
 
 
 def _metrics_in_use(verdicts: Iterable[SiteVerdict]) -> dict[str, float]:
