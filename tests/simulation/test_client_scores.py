@@ -38,6 +38,7 @@ def test_sites_get_the_last_model_and_decide_about_their_scores(tmp_path):
     assert all(one[name].equal(models[0][name]) for one in models for name in one)
 
 
+@pytest.mark.filterwarnings("ignore:rows. missing cells")
 def test_scores_after_a_stop_leave_a_site_under_the_rules_of_all_others(tmp_path):
     file = write_sites(tmp_path)
     for device, size in enumerate([30, 4, 30]):

@@ -165,9 +165,10 @@ class Remembering(hearsay.Task):
 
 @pytest.mark.parametrize("has_folder", [True, False])
 def test_attributes_of_custom_components_stay_at_the_site(hospitals, has_folder):
-    (hospitals.hub / "own.py").write_text(REMEMBERING)
+    for folder in (hospitals.hub, *hospitals.homes):
+        (folder / "own.py").write_text(REMEMBERING)
     settings = {"runtime": UPLOADS | {"outage_wall_s": 1}, "task": {"kind": "own:Remembering"}}
-    run = partial(hospitals.run, options={"parts": hospitals.hub}, **settings)
+    run = partial(hospitals.run, **settings)
     assert b"MarkAttribute" not in b"".join(run().sent[0])
     assert any(b"MarkAttribute" in file.read_bytes() for file in hospitals.folders[0].glob("checkpoints/*"))
     if not has_folder:
