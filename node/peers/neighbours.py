@@ -249,7 +249,9 @@ class Peers(Generic[InboxT_co]):  # noqa: UP046  # inference would make it invar
                 else:
                     outgoing = SendBuffer(notice.pack(model.cpu().numpy().view(np.uint8)))
             stamp = Stamp(0.0, bucket=notice.position.bucket)
-            self._send(devices, self._header(Kind.NOTICE, outgoing, stamp, notice.position.round), outgoing)
+            leaves = self.leaves and self.awaits_leaving
+            header = self._header(Kind.NOTICE, outgoing, stamp, notice.position.round, leaves=leaves)
+            self._send(devices, header, outgoing)
             if not (notice.position.stage == 1 and len(notice.values)):
                 self._bytes_before += self._bundles.bytes_sent - before
 

@@ -21,6 +21,7 @@ MODEL = "model.kind"
 _FACTORIES = (MODEL, "task.kind", "training.optimiser", "aggregation.method", "aggregation.correction")
 """The components whose result holds the state; the others are called in the rounds, and hold their own."""
 _OF_EVERY_MODULE = vars(nn.Module()).keys()
+_OF_OPACUS = ("activations", "max_batch_len")
 _OF_EVERY_OPTIMISER = ("state", "param_groups", "defaults")
 
 
@@ -30,6 +31,10 @@ class ComponentState:
     def __init__(self, experiment: Experiment, model: FlatModel) -> None:
         self._names = device_parts(experiment)
         self._model = model
+        self._of_layers = {*_OF_EVERY_MODULE, *(_OF_OPACUS if experiment.privacy.is_on else ())} - {
+            "_modules"
+        }
+        self._first_hooks = self._hooks()
         self._tracked: dict[str, Attributes] = {}
         self.samples: Callable[[], Iterable[torch.Tensor]] = tuple
         """Returns the device's data, which a component may keep, but which no checkpoint gets."""
@@ -47,18 +52,18 @@ class ComponentState:
 
         def is_stored_apart(owner: object, name: str) -> bool:
             if id(owner) in layers:
-                return key != MODEL or (name in _OF_EVERY_MODULE and name != "_modules")
+                return key != MODEL or name in self._of_layers
             return key == "training.optimiser" and owner is component and name in _OF_EVERY_OPTIMISER
 
         self._tracked[key] = Attributes(component, is_stored_apart)
 
-    def state_dict(self) -> State:
+    def state_dict(self, only: str = "") -> State:
         """Return the changes of each component that has some, or else the name of what cannot be stored."""
         state: State = {}
-        outside = self._outside() if self._tracked else {}
-        for key, attributes in self._tracked.items():
+        for key in [key for key in self._tracked if only in ("", key)]:
+            lacks_hooks = key in (MODEL, "task.kind") and not self._hooks() <= self._first_hooks
             try:
-                if changes := attributes.changes(outside):
+                if changes := self._tracked[key].changes(self._outside(), lacks_hooks=lacks_hooks):
                     state[key] = changes
             except Unstorable as error:
                 state[key] = str(error)
@@ -95,6 +100,10 @@ class ComponentState:
 
     def _describe_loss(self, key: str, attribute: str) -> str:
         return f"{key} = {short(self._names[key])}: {attribute} has changed, and no checkpoint can store it"
+
+    def _hooks(self) -> set[int]:
+        layers = self._model.module.modules()
+        return {key for one in layers for key in (*one._forward_hooks, *one._forward_pre_hooks)}
 
     def _outside(self) -> dict[str, object]:
         model = self._model

@@ -188,6 +188,7 @@ class Averager:
     def hand_out_(self, rounds_done: int) -> bool:
         """After the last round, give clients their server's model; return whether it has arrived."""
         self.peers.awaits_leaving = True  # a budget may have made this round the last one
+        self.peers.leaves = bool(self.planner.leave_reason)
         has_arrived = self.collective.hand_out_(rounds_done)
         self.peers.awaits_leaving = False
         self.watch.skip()

@@ -4,11 +4,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from copy import deepcopy
 
+from node.aggregation.methods.custom import CustomMethod
+from node.aggregation.methods.method import Method
 from node.host.checkpoint import State
 from node.rounds.averager import Averager
 from node.rounds.planner import LocalWork
 from protocol.experiment.experiment import Experiment
 from protocol.stored.personalised import ATTRIBUTES
+
+METHOD = "aggregation.method"
 
 
 class Opening:
@@ -25,6 +29,7 @@ class Opening:
         self._changes_codec = self.has_downlink and experiment.codec.has_memory
         self._radio_before: dict[str, float] = {}
         self._aggregator_before: State | None = None
+        self._method_before: State | None = None
         self._began_air_s = 0.0
         """The simulated time before the opening, and after any collective calls."""
         self._delays_air_s: list[float] = []
@@ -39,6 +44,9 @@ class Opening:
             self._radio_before = {"air_s": averager.radio.air_s, "spent_j": averager.radio.spent_j}
         if self._changes_codec:
             self._aggregator_before = deepcopy(averager.aggregator.state_dict())
+        method = averager.aggregator.method
+        if isinstance(method, CustomMethod) and type(method.own).begin_round is not Method.begin_round:
+            self._method_before = deepcopy(averager.components.state_dict(only=METHOD))
         work = averager.begin_round(round_)
         assert work is not None  # scripts have no budgets
         return work
@@ -62,7 +70,10 @@ class Opening:
     def state_dict(self) -> State:
         """Return the averager's state before the opening, and the effect of collective calls since then."""
         parts = {name: part.state_dict() for name, part in self._averager.stateful_parts.items()}
-        if attributes := self._averager.components.state_dict():
+        attributes = self._averager.components.state_dict()
+        if self._method_before is not None:
+            attributes = {key: one for key, one in attributes.items() if key != METHOD} | self._method_before
+        if attributes:
             parts[ATTRIBUTES] = attributes
         if not self.has_downlink:
             return {"parts": parts}

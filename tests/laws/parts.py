@@ -88,12 +88,16 @@ class Cache(hearsay.Method):
 
     def __init__(self):
         self.models = defaultdict(lambda: deque(maxlen=2))
-        self.log = logging.getLogger("cache")
+        self.log, self.num_rounds = logging.getLogger("cache"), 0
+
+    def begin_round(self, x):
+        self.num_rounds += 1
 
     def update_(self, x, answers, step):
         for one in answers.neighbours():
             self.models[one.device].append(one.values.clone())
-        x.copy_(torch.stack([x, *(one for kept in self.models.values() for one in kept)]).mean(0))
+        mean = torch.stack([x, *(one for kept in self.models.values() for one in kept)]).mean(0)
+        x.lerp_(mean, 1 - 0.5 / self.num_rounds)
 
 
 class Hoarding(hearsay.Method):

@@ -219,7 +219,22 @@ def test_scores_of_clients_outlast_the_coordinator(study, hold, hearsay, shell, 
     assert ended.summary.score_worst == ended.clients["accuracy"].min()
 
 
-def test_a_run_says_if_its_budget_leaves_clients_with_earlier_models(study):
-    run = study.run(SAMPLED | PERSONAL | {"radio.kind": "digital", "rounds": 100, "budget.seconds": 0.03})
-    assert 0 < run.summary.rounds < 100
-    assert any("keep the score of an earlier model" in line for line in run.summary.warnings)
+SLOW_CLIENT = {
+    "device.cycles_per_sample": 2e6,
+    "device.cpu_hz": [1e9] * 5 + [2e7],
+    "device.idle_power_w": 0.1,
+    "budget.joules": [4.0] + [100.0] * 5,
+}
+"""Waiting for this client spends the server's budget after its frames have promised another round."""
+
+
+@pytest.mark.parametrize(("budget", "lag"), [({"budget.seconds": 0.03}, 0), (SLOW_CLIENT, 1)])
+def test_clients_get_the_last_model_when_a_budget_ends_the_run(study, budget, lag):
+    run = study.run(SAMPLED | PERSONAL | {"radio.kind": "digital", "rounds": 100} | budget)
+    server, *clients = run.devices["num_rounds"]
+    assert 0 < server < 100
+    assert set(clients) == {server + lag}
+    for client, (_, num_test) in enumerate(study.sizes.values()):
+        if num_test:
+            expected = cross_entropy(*study.logits(run, client, body=0, head=client)).item()
+            assert run.clients["test_loss"][client] == pytest.approx(expected, rel=1e-5)

@@ -85,11 +85,6 @@ def _unscored_sites(run: History, experiment: Experiment) -> tuple[str, ...]:
     has_own_tests = experiment.data.has_own_test_files or run.started.client_names
     if experiment.aggregation.final_average or not (has_own_tests and has_stale_clients(experiment)):
         return ()
-    if any(event.device == SERVER for event in run.left_early):
-        return (
-            "clients outside the last round keep the score of an earlier model, since the server has left; "
-            "to score all with its last model, lower rounds until its budget covers them",
-        )
     num_scored = len(run.last_values(run.started.score.name))
     num_test = run.started.num_test
     num_sites = sum(not num_test or num_test[device] > 0 for device in run.honest(run.survivors))

@@ -104,7 +104,11 @@ class Collective:
             return True
         reducer.move_to(max(reducer.position, Position(rounds_done)))
         met = reducer.reduce(_pack(0.0), _add_numbers, self._unused)
-        if isinstance(met, dict):  # the others go on, since their budgets last longer
+        if isinstance(met, dict) and self.device < self.experiment.aggregation.num_servers:
+            # Its budget has ended after its last frame, so its clients notice that only in the next round.
+            reducer.move_to(Position(rounds_done + 1))
+            met = reducer.reduce(_pack(0.0), _add_numbers, self._unused)
+        if isinstance(met, dict):  # the server goes on, since its budget lasts longer
             return False
         if reducer.source is None and not reducer.place(self.device, met.cut).links:
             return False

@@ -56,7 +56,9 @@ class ServerLinks(ProgramRunner):
             return False
         # Whether it has left since it sent a frame depends on the host.
         frame = self.peers.inbox.get(self._server, Kind.PARAMETERS, part=part)
-        return bool(frame.header.flags & FLAG_LEAVES) if frame else self.peers.inbox.has_ended(self._server)
+        if frame:
+            return bool(frame.header.flags & FLAG_LEAVES)
+        return self.peers.inbox.has_ended(self._server) or self._server in self.peers.left
 
     def _give_up(self, loop: ExchangeLoop) -> None:
         self._is_overdue = True

@@ -9,10 +9,12 @@ from itertools import count
 from types import SimpleNamespace
 
 import numpy as np
+import pandas as pd
 import pytest
 import torch
+from scipy import stats
 from torch import nn
-from torch.utils.data import TensorDataset
+from torch.utils.data import DataLoader, TensorDataset
 
 from node.host.checkpoint import read_checkpoint, write_checkpoint
 from node.learning.global_state.attributes import Attributes, Unstorable
@@ -51,6 +53,10 @@ def create():
     own.long, own.large, own.spare = [0] * 5000, torch.zeros(2**21), 1
     own.generators = [torch.Generator(), np.random.default_rng(0), np.random.RandomState(0), random.Random(0)]  # noqa: S311
     own.draw, own.log = partial(np.random.default_rng(1).normal, 0), logging.getLogger("own")
+    own.lazy, own.odd = nn.LazyLinear(1), [torch.ones(1, 3)[:, 0], torch.zeros(0), random.SystemRandom()]
+    own.loader = DataLoader(range(9), shuffle=True, generator=torch.Generator())
+    own.law, own.sparse = stats.norm(), torch.eye(2).to_sparse()
+    own.law.random_state, own.summed = 0, nn.Parameter(torch.ones(()))
     return own
 
 
@@ -73,6 +79,12 @@ def increment(container, key):
 
 STEPS = [
     train,
+    lambda own, n: own.lazy(torch.ones(2)).shape + own.lazy.weight.shape,
+    lambda own, n: [int(one) for one in own.loader],
+    lambda own, n: own.law.rvs(),
+    lambda own, n: own.sparse.mul_(2).to_dense().tolist(),
+    lambda own, n: own.summed.backward() or own.summed.grad.item(),
+    lazily("aliases", lambda: [torch.zeros(1)] * 2, lambda it, n: [it[0].add_(1).item(), it[1].item()]),
     lambda own, n: own.add(n),
     lambda own, n: own.of_class.append(n) or own.of_class[:],
     lambda own, n: [getattr(own.slotted, "value", None), setattr(own.slotted, "value", n)],
@@ -122,7 +134,9 @@ def test_an_object_continues_as_if_it_had_not_been_stored(seed, tmp_path):
 def test_data_and_unchanged_attributes_are_not_stored():
     own = create()
     own.public, own.unstorable = torch.ones(100), object()
+    own.index = pd.Index(["x", "y"])
     attributes = Attributes(own)
+    own.index.get_loc("x")  # fills a cache
     own.rows, own.array, own.both = DATA[1:], DATA.numpy(), Samples(DATA[:2], DATA[2:])
     own.dataset, own.function = TensorDataset(DATA.clone()), lambda: 0
     assert attributes.changes(OUTSIDE) == {}
@@ -136,6 +150,17 @@ def test_a_new_value_that_cannot_be_stored_is_named(value):
     attributes = Attributes(own := create())
     own.helper.late = value
     with pytest.raises(Unstorable, match=r"^self\.helper\.late "):
+        attributes.changes(OUTSIDE)
+
+
+def test_a_flag_is_not_stored_without_what_it_may_guard():
+    attributes = Attributes(own := create())
+    own.is_ready = True
+    assert attributes.changes(OUTSIDE)
+    with pytest.raises(Unstorable, match=r"^self\.is_ready "):
+        attributes.changes(OUTSIDE, lacks_hooks=True)
+    own.function = lambda: 0
+    with pytest.raises(Unstorable, match=r"^self\.is_ready "):
         attributes.changes(OUTSIDE)
 
 
