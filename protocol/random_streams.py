@@ -49,6 +49,7 @@ class Purpose(IntEnum):
     PATH_LOSS = 28
     CHANNEL = 29
     PARTICIPATION = 30
+    COMPONENTS = 31
     PRIVACY = 40
     CONTENTION = 70
     NEIGHBOURS = 61

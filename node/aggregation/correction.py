@@ -24,6 +24,7 @@ from typing import Any
 import torch
 
 from node.host.pieces import in_pieces
+from node.learning.global_state.seeded import creating
 from node.learning.training import step_weights
 from protocol.components.loader import call, short
 from protocol.errors import BadInput
@@ -283,7 +284,12 @@ def create_corrector(
     if kind == "none":
         return Corrector(lambda: None, scale)
     if is_custom(kind):
-        return Corrector(lambda: custom_correction(kind, thaw(settings.options)), scale)
+
+        def create() -> Correction:
+            with creating(experiment.seed):
+                return custom_correction(kind, thaw(settings.options))
+
+        return Corrector(create, scale)
     return Corrector(partial(resolve_name(experiment.correction_spec.factory), settings, beta), scale)
 
 

@@ -28,7 +28,7 @@ from node.host.checkpoint import Stateful
 from node.host.processor import name_processors, prepare_cuda, select_processor
 from node.host.turns import once, without_globals
 from node.learning.global_state.device_globals import require_own_tensors, separate_variables
-from node.learning.global_state.seeded import seed_generators
+from node.learning.global_state.seeded import creating, seed_generators, seeded
 from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import PrivateSteps, private_steps
@@ -58,6 +58,7 @@ from protocol.data.schema import Schema
 from protocol.data.spelling import listed
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.evaluation import evaluates_mean, is_evaluated_throughout
 from protocol.experiment.experiment import Experiment
@@ -152,7 +153,9 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
     prepare_custom_components(experiment)
     torch.set_num_threads(experiment.runtime.torch_threads)
     processor = select_processor(welcome, session.place.torchrun)
-    task = create_task(experiment.task, partial(fetch_teacher, session.coordinator, welcome, session.place))
+    load_teacher = partial(fetch_teacher, session.coordinator, welcome, session.place)
+    with creating(experiment.seed) if is_custom(experiment.task.kind) else nullcontext():
+        task = create_task(experiment.task, load_teacher)
 
     if FETCHES in os.environ:  # after joining, so that heartbeats keep the others waiting
         from node.workloads.downloads import fetch_data
@@ -182,6 +185,10 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
     own_share = data.share
     if owners and not experiment.data.clients:
         own_share = replace(own_share, test=subset(own_share.test, owners.rows[device]))
+    # A task's `prepare` and a custom optimiser may draw numbers, which a resume must repeat.
+    own_seed = sub_seed(experiment.seed, Purpose.COMPONENTS, a=1 + device)
+    with seeded(own_seed) if device_parts(experiment) else nullcontext():
+        trainer = _create_trainer(welcome, model, data.share, task, private)
     has_verdict = experiment.has_verdict and device in learners(experiment) and len(own_share.test) > 0
     return _Learner(
         task=task,
@@ -191,7 +198,7 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
         model=model,
         private=private,
         allowance=allowance,
-        trainer=_create_trainer(welcome, model, data.share, task, private),
+        trainer=trainer,
         personal=PersonalModels(welcome, model, own_share, task, data.schema) if has_verdict else None,
         flops_per_sample=flops_per_sample,
         needs_parameters=needs_parameters,

@@ -67,8 +67,9 @@ class RoundRecords:
         """After the rounds, send the final scores that no report has had; raises Leave."""
         if not (self._has_final_scores or self.experiment.is_evaluation):
             # The budgets have ended the rounds without notice, or the run was resumed after its last one.
-            self._take_final_model_(self.rounds_done)
-            if self.rounds_done and self.averager.planner.leave_reason:
+            if not self.averager.planner.leave_reason:
+                self._take_final_model_(self.rounds_done)
+            elif self.rounds_done:
                 self.reporter.send_final(self._evaluate(self.rounds_done - 1, is_final=True))
         self._score_clients()
         self.is_scored = True

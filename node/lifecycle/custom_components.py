@@ -6,6 +6,7 @@ from node.aggregation.correction import create_corrector
 from node.aggregation.methods.custom import CustomMethod
 from node.host.run_folder import sees_run_folder
 from node.host.turns import once
+from node.learning.global_state.seeded import creating
 from node.radio.custom_channel import CustomChannel
 from node.radio.transceivers import transceiver_of
 from protocol.components.loader import check_options
@@ -59,7 +60,8 @@ def try_averaging_parts(experiment: Experiment) -> None:
         check_options("radio", by_section(own)["radio"], options_of(experiment, "radio"))
         CustomChannel(experiment)
     if "codec.kind" in own:
-        custom_format(own["codec.kind"], experiment.codec.options)
+        with creating(experiment.seed):
+            custom_format(own["codec.kind"], experiment.codec.options)
 
 
 def has_custom_exchange(experiment: Experiment) -> bool:

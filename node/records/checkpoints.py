@@ -51,6 +51,8 @@ class Checkpoints:
     outage: Outage | None = None
     """Of a site without a coordinator: it keeps the checkpoints from which it can join the others again."""
 
+    _has_warned: bool = False
+
     @cached_property
     def _last_round(self) -> int:
         return last_checkpoint_round(self.welcome.experiment, Path(self.welcome.run_dir))
@@ -101,6 +103,11 @@ class Checkpoints:
         if attributes := self.components.state_dict():
             state[ATTRIBUTES] = attributes
             metadata[ATTRIBUTES] = self.components.refusal(attributes)
+            if metadata[ATTRIBUTES] and rounds_done < self._last_round and not self._has_warned:
+                self._has_warned = True
+                say(
+                    f"warning: {metadata[ATTRIBUTES]}"
+                )  # not to the coordinator: a path may have keys from data
         try:
             with self.files.writing(file, is_checkpoint=True) as draft:
                 write_checkpoint(draft, state, metadata)

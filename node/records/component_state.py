@@ -57,13 +57,13 @@ class ComponentState:
 
         self._tracked[key] = Attributes(component, is_stored_apart)
 
-    def state_dict(self, only: str = "") -> State:
+    def state_dict(self) -> State:
         """Return the changes of each component that has some, or else the name of what cannot be stored."""
         state: State = {}
-        for key in [key for key in self._tracked if only in ("", key)]:
+        for key, attributes in self._tracked.items():
             lacks_hooks = key in (MODEL, "task.kind") and not self._hooks() <= self._first_hooks
             try:
-                if changes := self._tracked[key].changes(self._outside(), lacks_hooks=lacks_hooks):
+                if changes := attributes.changes(self._outside(), lacks_hooks=lacks_hooks):
                     state[key] = changes
             except Unstorable as error:
                 state[key] = str(error)
@@ -77,8 +77,8 @@ class ComponentState:
         for key, saved in state.items():
             if isinstance(saved, str) and key != MODEL:
                 return (
-                    f"{self._describe_loss(key, saved)}, so a resumed run would differ; keep tensors and "
-                    "plain values in it, or define state_dict and load_state_dict, and start a new run"
+                    f"{self._describe_loss(key, saved)}, so a resumed run would differ; in a new run, change "
+                    "it in place, keep tensors and plain values, or define state_dict and load_state_dict"
                 )
         return ""
 

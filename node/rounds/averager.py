@@ -76,6 +76,7 @@ class Averager:
     """With `training.local_wall_s`, it cuts the `LocalWork` of a round short."""
     faults_met: tuple[int, ...] = ()
     """Planned faults of the current round, by their index in the experiment."""
+    _has_server_left: bool = False
     _is_idle: bool = False
     """Whether the current round is one of several that the device runs late, and without a pause."""
     _before: torch.Tensor | None = None
@@ -187,6 +188,9 @@ class Averager:
 
     def hand_out_(self, rounds_done: int) -> bool:
         """After the last round, give clients their server's model; return whether it has arrived."""
+        is_client = self.peers.device >= self.collective.experiment.aggregation.num_servers
+        if is_client and self.peers.leaves and not self._has_server_left:
+            return False  # the server goes on, and sends nothing to a client that has announced its end
         self.peers.awaits_leaving = True  # a budget may have made this round the last one
         self.peers.leaves = bool(self.planner.leave_reason)
         has_arrived = self.collective.hand_out_(rounds_done)
@@ -265,6 +269,7 @@ class Averager:
         if self.radio.battery:
             self.radio.battery.end_round(round_, self.radio.ledger)
         self.planner.record_exchange(round_, outcome.mean_stats)
+        self._has_server_left = outcome.server_has_left
         self.planner.end_server_round(
             round_, self.aggregator.max_energy_j, server_has_left=outcome.server_has_left
         )

@@ -12,8 +12,6 @@ from node.rounds.planner import LocalWork
 from protocol.experiment.experiment import Experiment
 from protocol.stored.personalised import ATTRIBUTES
 
-METHOD = "aggregation.method"
-
 
 class Opening:
     """The part of a round before its local steps, in which a server's policy sends schedule and model.
@@ -29,7 +27,7 @@ class Opening:
         self._changes_codec = self.has_downlink and experiment.codec.has_memory
         self._radio_before: dict[str, float] = {}
         self._aggregator_before: State | None = None
-        self._method_before: State | None = None
+        self._attributes_before: State | None = None
         self._began_air_s = 0.0
         """The simulated time before the opening, and after any collective calls."""
         self._delays_air_s: list[float] = []
@@ -45,8 +43,11 @@ class Opening:
         if self._changes_codec:
             self._aggregator_before = deepcopy(averager.aggregator.state_dict())
         method = averager.aggregator.method
-        if isinstance(method, CustomMethod) and type(method.own).begin_round is not Method.begin_round:
-            self._method_before = deepcopy(averager.components.state_dict(only=METHOD))
+        calls_method = (
+            isinstance(method, CustomMethod) and type(method.own).begin_round is not Method.begin_round
+        )
+        if calls_method or self.has_downlink:
+            self._attributes_before = deepcopy(averager.components.state_dict())
         work = averager.begin_round(round_)
         assert work is not None  # scripts have no budgets
         return work
@@ -70,10 +71,8 @@ class Opening:
     def state_dict(self) -> State:
         """Return the averager's state before the opening, and the effect of collective calls since then."""
         parts = {name: part.state_dict() for name, part in self._averager.stateful_parts.items()}
-        attributes = self._averager.components.state_dict()
-        if self._method_before is not None:
-            attributes = {key: one for key, one in attributes.items() if key != METHOD} | self._method_before
-        if attributes:
+        before = self._attributes_before
+        if attributes := self._averager.components.state_dict() if before is None else before:
             parts[ATTRIBUTES] = attributes
         if not self.has_downlink:
             return {"parts": parts}

@@ -122,6 +122,7 @@ class Replay(hearsay.Task):
 
     def __init__(self):
         self.previous, self.rng = None, np.random.default_rng(0)
+        self.scale = 0.5 + torch.rand(())
 
     def loss(self, model, batch):
         earlier, self.previous = self.previous or batch, batch
@@ -129,7 +130,7 @@ class Replay(hearsay.Task):
         new, old = cross_entropy(logits, torch.cat([batch.y, earlier.y]), reduction="none").split(
             [len(batch.y), len(earlier.y)]
         )
-        return new.mean() + self.rng.random() * old.mean()
+        return new.mean() + self.scale * self.rng.random() * old.mean()
 
     def evaluate(self, model, data):
         return {"loss": cross_entropy(model(data.x), data.y).item()}

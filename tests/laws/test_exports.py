@@ -143,7 +143,9 @@ def test_an_export_computes_what_the_saved_models_do(runs, tmp_path):
     elif run.experiment.aggregation.kind == "server":
         device, state = "mean", saved[0]
     else:
-        device, weights = "mean", run.devices["num_samples"].fillna(1)
+        device, weights = "mean", None
+        if run.experiment.training.device_weights == "samples":
+            weights = run.devices["num_samples"].fillna(1)
         means = {name: np.average([one[name] for one in saved], 0, weights) for name in saved[0]}
         state = {name: torch.tensor(mean) for name, mean in means.items()}
     folder = run.save_model(tmp_path / "export", device=device)

@@ -220,10 +220,14 @@ def test_scores_of_clients_outlast_the_coordinator(study, hold, hearsay, shell, 
 
 
 SLOW_CLIENT = {
+    "seed": 1,
+    "aggregation.participation": 0.17,
+    "training.local_steps": 3,
+    "training.batch_size": 8,
     "device.cycles_per_sample": 2e6,
     "device.cpu_hz": [1e9] * 5 + [2e7],
     "device.idle_power_w": 0.1,
-    "budget.joules": [4.0] + [100.0] * 5,
+    "budget.joules": [1.78] + [100.0] * 5,
 }
 """Waiting for this client spends the server's budget after its frames have promised another round."""
 

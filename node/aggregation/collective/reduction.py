@@ -145,9 +145,8 @@ class Reducer:
         self, own: Notice, combine: Combine, cut: int = 0, *, finish: Finish = lambda joined: joined
     ) -> Notice | dict[int, Notice]:
         """Return the result, or else the neighbours' notices once one has passed; raises Leave."""
-        if (
-            self._peers.inbox.round < self.position.round - 1
-        ):  # after a checkpoint; it would drop early frames
+        # After a checkpoint, the inbox would drop early frames. No frames follow a device's last call.
+        if self._peers.inbox.round < self.position.round - 1 - self._peers.awaits_leaving:
             self._membership.join(self.position.round)
         self._cut, self._answers, self._announced, self._has_sent = cut, {}, -1, False
         try:

@@ -9,6 +9,7 @@ from typing import Any
 import torch
 
 from node.aggregation.methods.method import Answers, GossipStep, Message, MessageSpec, Method, Surroundings
+from node.learning.global_state.seeded import creating
 from node.learning.model.flat_model import FlatModel
 from protocol.components.loader import call, short
 from protocol.errors import BadInput
@@ -52,7 +53,8 @@ class CustomMethod(Method):
         """options: in place of those of the experiment."""
         name, options = experiment.aggregation.method, options or thaw(experiment.aggregation.options)
         self._experiment, self._where = experiment, f"aggregation.method = {short(name)}"
-        own = call("aggregation.method", name, {}, options)
+        with creating(experiment.seed):
+            own = call("aggregation.method", name, {}, options)
         if not isinstance(own, Method):
             raise BadInput(f"{self._where}: returns {type(own).__name__}; return a hearsay.Method")
         self.own, self.reads_each = own, own.reads_each

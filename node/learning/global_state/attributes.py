@@ -27,6 +27,7 @@ from node.learning.global_state.packing import (
     is_container,
     is_stateless,
     is_value,
+    restore_tensor_,
     tensor_state,
     unpack,
 )
@@ -104,7 +105,7 @@ class Attributes:
         has_attributes = isinstance(one, _HOLDERS) or hasattr(one, "__dict__") or hasattr(one, "__slots__")
         if isinstance(one, (torch.Tensor, np.ndarray, *GENERATORS)) or not has_attributes:
             return None
-        # A library keeps caches and flags in private attributes. Only in schedulers and the like are they state.
+        # Private attributes of a library are caches and flags, except in schedulers and the like.
         is_module = isinstance(one, nn.Module)
         has_caches = not is_users_class(type(one)) if is_module else self._is_of_library(one)
         has_caches &= is_module or not hasattr(type(one), "state_dict")
@@ -125,7 +126,7 @@ class Attributes:
             outside: The parts of the device's model and its samples, which the object may refer to, by name.
             lacks_hooks: Whether the model has hooks that a resumed device would not have.
         """
-        packer, found, flags = Packer(self._paths, outside), {}, list[str]()
+        packer, found, flags = Packer(self._objects, outside), {}, list[str]()
         for path, one in self._objects.items():
             with _naming(path):
                 if (change := self._change(one, path, packer, flags)) is not None:
@@ -157,6 +158,8 @@ class Attributes:
             with _naming(f"{path}.{name}"):
                 if (packed := packer.pack(now[name])) is not OMITTED:
                     assigned[name] = packed
+                elif callable(old := before.get(name)) and _code_of(old) is not _code_of(now[name]):
+                    raise TypeError("it has another function")
             if now[name] is True and name != "training":
                 flags.append(f"{path}.{name}")
         deleted = [name for name in before if name not in now]
@@ -170,7 +173,7 @@ class Attributes:
             if isinstance(one, GENERATORS):
                 set_generator_state(one, change)
             elif isinstance(one, torch.Tensor):
-                _restore_tensor_(one, *change)
+                restore_tensor_(one, change)
             elif isinstance(one, np.ndarray):
                 one[...] = change
             elif isinstance(one, dict):
@@ -200,21 +203,12 @@ def _naming(path: str) -> Iterator[None]:
         raise Unstorable(f"{path} ({error if type(error) is TypeError else type(error).__name__})") from error
 
 
-def _restore_tensor_(
-    tensor: torch.Tensor, values: torch.Tensor, is_trained: bool, gradient: torch.Tensor | None
-) -> None:
-    if isinstance(tensor, nn.parameter.UninitializedTensorMixin):
-        tensor.materialize(values.shape)
-    if tensor.shape == values.shape and not tensor.is_sparse:
-        tensor.data.copy_(values)
-    else:
-        tensor.data = values.to(tensor.device)
-    if tensor.is_leaf:
-        tensor.requires_grad, tensor.grad = is_trained, gradient
-
-
 def _is_same(one: object, other: object) -> bool:
     return one is other or (is_value(one) and type(one) is type(other) and one == other)
+
+
+def _code_of(function: object) -> object:
+    return getattr(function, "__code__", function)
 
 
 def _package_of(code: object) -> str:

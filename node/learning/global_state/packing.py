@@ -6,6 +6,7 @@ A packed value is a pair of a kind and its content. An object that the reader ha
 import random
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping
+from copy import deepcopy
 from functools import partial
 from io import IOBase
 from logging import Logger, LoggerAdapter, getLogger
@@ -16,14 +17,17 @@ from typing import Any
 import numpy as np
 import torch
 from pydantic import BaseModel
-from torch.utils.data import DataLoader, Dataset
+from torch import nn
+from torch.utils.data import DataLoader, Dataset, TensorDataset
 
 from node.host.checkpoint import forms_of
 from node.learning.global_state.generators import GENERATORS, new_generator, state_of
 from node.learning.global_state.module_variables import GLOBAL_GENERATORS, is_users_class, is_users_file
+from node.learning.model.roles import named_tensors
 from node.learning.task import Samples
 
 type Packed = tuple[str, Any]
+type TensorState = tuple[torch.Tensor, bool, torch.Tensor | None]
 
 OMITTED: Packed = ("omitted", None)
 _VALUES = (NoneType, bool, int, float, complex, str, bytes, torch.Size, torch.dtype, torch.device)
@@ -58,12 +62,13 @@ class Packer:
     """Packs values; raises TypeError for one that cannot be stored.
 
     Args:
-        paths: The paths of the objects that the reader has, by their `id`.
+        known: The objects that the reader has, by their paths.
         outside: Objects that a checkpoint has elsewhere, or must not have, by their paths.
     """
 
-    def __init__(self, paths: Mapping[int, str], outside: Mapping[str, object]) -> None:
-        self._paths = {**paths, **{id(one): path for path, one in outside.items()}}
+    def __init__(self, known: Mapping[str, object], outside: Mapping[str, object]) -> None:
+        self._known = {**known, **outside}
+        self._paths = {id(one): path for path, one in self._known.items()}
         self._memory = {_memory_of(one) for one in outside.values()}
         self.has_omitted = False
 
@@ -80,18 +85,38 @@ class Packer:
             return "path", self._paths[id(one)]
         if isinstance(one, Logger):
             return "logger", one.name
-        is_code = isinstance(one, FunctionType | MethodType | partial)
-        if is_code or is_stateless(one) or isinstance(one, DataLoader) or self.is_outside(one):
+        if isinstance(one, MethodType) and id(one.__self__) in self._paths:
+            return "method", (self._paths[id(one.__self__)], one.__name__)
+        if self._is_code_or_data(one) or (content := self.content(one)) is None:
             self.has_omitted = True
-            return OMITTED
-        if (content := self.content(one)) is None:
             return OMITTED
         # It gets a path, so that a second reference to it remains one.
         path = self._paths[id(one)] = f"new {len(self._paths)}"
         return "new", (path, *_kind_of(one), content)
 
+    def _is_code_or_data(self, one: object) -> bool:
+        if isinstance(one, DataLoader):
+            is_known = id(one.dataset) in self._paths or self._is_code_or_data(one.dataset)
+            return is_known and (one.generator is None or id(one.generator) in self._paths)
+        if isinstance(one, TensorDataset):  # any other may be a memory of earlier batches
+            return all(map(self.is_outside, one.tensors))
+        is_code = isinstance(one, FunctionType | MethodType | partial)
+        return is_code or (is_stateless(one) and not isinstance(one, Dataset)) or self.is_outside(one)
+
+    def _as_copy(self, network: nn.Module) -> tuple[str, object, object]:
+        """Return the path of a known network with the same layers, and what differs from it."""
+        for path, other in self._known.items():
+            if type(other) is type(network) and _layout_of(other) == _layout_of(network):
+                tensors = {name: tensor_state(one) for name, one in named_tensors(network).items()}
+                return path, tensors, [layer.training for layer in network.modules()]
+        raise TypeError(f"it has a new {type(network).__name__}")
+
     def content(self, one: object) -> object:
-        """Return what restores an array, a generator or a container; None if all its entries are omitted."""
+        """Return what restores an object in place; None for a container whose entries are all omitted."""
+        if isinstance(one, nn.Module):
+            return self._as_copy(one)
+        if type(one) is TensorDataset:
+            return self.content(one.tensors)
         if isinstance(one, GENERATORS):
             return state_of(one)
         if isinstance(one, torch.Tensor | np.ndarray):
@@ -106,12 +131,25 @@ class Packer:
                 return entries
             if all(entry is OMITTED for entry in entries):
                 return None
-        raise TypeError(f"a {type(one).__name__}")
+        raise TypeError(f"it has a {type(one).__name__}")
 
 
-def tensor_state(tensor: torch.Tensor) -> tuple[torch.Tensor, bool, torch.Tensor | None]:
+def tensor_state(tensor: torch.Tensor) -> TensorState:
     """Return the values of a tensor, whether it is trained, and its gradient."""
     return tensor.detach(), tensor.is_leaf and tensor.requires_grad, tensor.grad if tensor.is_leaf else None
+
+
+def restore_tensor_(tensor: torch.Tensor, state: TensorState) -> None:
+    """Give a tensor such a state, in its own memory if it fits."""
+    values, is_trained, gradient = state
+    if isinstance(tensor, nn.parameter.UninitializedTensorMixin):
+        tensor.materialize(values.shape)
+    if tensor.shape == values.shape and not tensor.is_sparse:
+        tensor.data.copy_(values)
+    else:
+        tensor.data = values.to(tensor.device)
+    if tensor.is_leaf:
+        tensor.requires_grad, tensor.grad = is_trained, gradient
 
 
 def _kind_of(one: Any) -> tuple[str, object]:  # noqa: ANN401
@@ -120,14 +158,16 @@ def _kind_of(one: Any) -> tuple[str, object]:  # noqa: ANN401
     if isinstance(one, GENERATORS):
         return "generator", str(getattr(one, "device", ""))
     if isinstance(one, torch.Tensor):
-        return "tensor", isinstance(one, torch.nn.Parameter)
+        return "tensor", isinstance(one, nn.Parameter)
+    if isinstance(one, nn.Module):
+        return "network", None
     if kind is deque:
         return "deque", one.maxlen
     if kind is defaultdict and one.default_factory in _FACTORIES.values():
         return "defaultdict", one.default_factory.__name__
-    if kind in (np.ndarray, Samples, *_SEQUENCES.values(), *_MAPPINGS.values()):
+    if kind in (np.ndarray, Samples, TensorDataset, *_SEQUENCES.values(), *_MAPPINGS.values()):
         return kind.__name__, None
-    raise TypeError(f"a {kind.__name__}")
+    raise TypeError(f"it has a {kind.__name__}" + " with a custom factory" * (kind is defaultdict))
 
 
 def unpack(packed: Packed, known: dict[str, Any]) -> object:
@@ -135,6 +175,8 @@ def unpack(packed: Packed, known: dict[str, Any]) -> object:
     match packed:
         case "path", path:
             return known[path]
+        case "method", (path, name):
+            return getattr(known[path], name)
         case "logger", name:
             return getLogger(name)
         case "new", (path, kind, argument, content):
@@ -149,22 +191,35 @@ def _create(kind: str, argument: Any, content: Any, known: dict[str, Any]) -> ob
     if kind == "generator":
         return new_generator(content, argument)
     if kind == "tensor":
-        values, is_trained, gradient = content
-        tensor = torch.nn.Parameter(values, is_trained) if argument else values.requires_grad_(is_trained)
-        tensor.grad = gradient
+        tensor = nn.Parameter(content[0], requires_grad=False) if argument else content[0]
+        restore_tensor_(tensor, content)
         return tensor
+    if kind == "network":
+        path, tensors, modes = content
+        network = deepcopy(known[path])
+        for name, tensor in named_tensors(network).items():
+            restore_tensor_(tensor, tensors[name])
+        for layer, is_training in zip(network.modules(), modes, strict=True):
+            layer.training = is_training
+        return network
     if kind in _MAPPINGS or kind == "defaultdict":
         items = {unpack(key, known): unpack(value, known) for key, value in content}
         return _MAPPINGS[kind](items) if kind in _MAPPINGS else defaultdict(_FACTORIES[argument], items)
-    entries = [unpack(one, known) for one in content]
+    entries: list[Any] = [unpack(one, known) for one in content]
     if kind == "deque":
         return deque(entries, argument)
-    return Samples._make(entries) if kind == "Samples" else _SEQUENCES[kind](entries)
+    if kind in _SEQUENCES:
+        return _SEQUENCES[kind](entries)
+    return Samples._make(entries) if kind == "Samples" else TensorDataset(*entries)
+
+
+def _layout_of(network: Any) -> object:  # noqa: ANN401
+    return repr(network), {name: (one.shape, one.dtype) for name, one in named_tensors(network).items()}
 
 
 def _memory_of(one: object) -> range:
     """Return the addresses of an array; none for other objects."""
-    if isinstance(one, torch.Tensor) and not torch.nn.parameter.is_lazy(one) and one.layout == torch.strided:
+    if isinstance(one, torch.Tensor) and not nn.parameter.is_lazy(one) and one.layout == torch.strided:
         storage = one.untyped_storage()
         return range(storage.data_ptr(), storage.data_ptr() + storage.nbytes())
     return range(one.ctypes.data, one.ctypes.data + one.nbytes) if isinstance(one, np.ndarray) else range(0)

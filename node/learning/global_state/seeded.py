@@ -4,7 +4,7 @@
 
 import random
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from threading import RLock
 from typing import Any
 
@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from protocol.components.loader import load
+from protocol.random_streams import Purpose, sub_seed
 
 _drawing = RLock()
 """Held meanwhile: devices may be threads, and share the generators."""
@@ -33,6 +34,11 @@ def seeded(seed: int, *, part: str = "") -> Iterator[None]:
             yield
         finally:
             set_generator_states(before)
+
+
+def creating(seed: int) -> AbstractContextManager[None]:
+    """Enclose the creation of a custom component, whose draws all devices and a resume repeat."""
+    return seeded(sub_seed(seed, Purpose.COMPONENTS))
 
 
 def import_seeded(key: str, part: str, seed: int) -> None:

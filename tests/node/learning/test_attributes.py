@@ -56,6 +56,7 @@ def create():
     own.lazy, own.odd = nn.LazyLinear(1), [torch.ones(1, 3)[:, 0], torch.zeros(0), random.SystemRandom()]
     own.loader = DataLoader(range(9), shuffle=True, generator=torch.Generator())
     own.law, own.sparse = stats.norm(), torch.eye(2).to_sparse()
+    own.act = head.train
     own.law.random_state, own.summed = 0, nn.Parameter(torch.ones(()))
     return own
 
@@ -65,6 +66,16 @@ def train(own, _):
     own.head(torch.ones(1)).square().sum().backward()
     own.optimiser.step()
     return own.head.weight.item()
+
+
+def remember_network(own, _):
+    """Keep the two previous versions of a network, as MOON does."""
+    own.older, own.old = getattr(own, "old", own.head), deepcopy(own.head).eval().requires_grad_(False)
+    return (
+        own.older.weight.item(),
+        own.older.weight.requires_grad,
+        own.older is own.head or own.older.training,
+    )
 
 
 def lazily(name, create, use):
@@ -84,6 +95,9 @@ STEPS = [
     lambda own, n: own.law.rvs(),
     lambda own, n: own.sparse.mul_(2).to_dense().tolist(),
     lambda own, n: own.summed.backward() or own.summed.grad.item(),
+    remember_network,
+    lazily("memory", lambda: TensorDataset(torch.zeros(1)), lambda it, n: increment(it.tensors[0], 0)),
+    lambda own, n: [own.act.__name__, setattr(own, "act", own.head.eval if n % 2 else own.head.train)],
     lazily("aliases", lambda: [torch.zeros(1)] * 2, lambda it, n: [it[0].add_(1).item(), it[1].item()]),
     lambda own, n: own.add(n),
     lambda own, n: own.of_class.append(n) or own.of_class[:],
@@ -138,18 +152,25 @@ def test_data_and_unchanged_attributes_are_not_stored():
     attributes = Attributes(own)
     own.index.get_loc("x")  # fills a cache
     own.rows, own.array, own.both = DATA[1:], DATA.numpy(), Samples(DATA[:2], DATA[2:])
-    own.dataset, own.function = TensorDataset(DATA.clone()), lambda: 0
+    own.dataset, own.function = DataLoader(TensorDataset(DATA)), lambda: 0
     assert attributes.changes(OUTSIDE) == {}
 
 
 @pytest.mark.parametrize(
     "value",
-    [object(), nn.Linear(1, 1), [SimpleNamespace()], np.array([None]), defaultdict(object), [1, print]],
+    [object(), nn.Linear(2, 1), [SimpleNamespace()], np.array([None]), defaultdict(object), [1, print]],
 )
 def test_a_new_value_that_cannot_be_stored_is_named(value):
     attributes = Attributes(own := create())
     own.helper.late = value
     with pytest.raises(Unstorable, match=r"^self\.helper\.late "):
+        attributes.changes(OUTSIDE)
+
+
+def test_a_replaced_function_is_named():
+    attributes = Attributes(own := create())
+    own.add = lambda number: 0
+    with pytest.raises(Unstorable, match=r"^self\.add "):
         attributes.changes(OUTSIDE)
 
 
