@@ -156,7 +156,9 @@ def study(tmp_path):
     [
         pytest.param({"method": "fedavg", "devices": 2, "data.clients": "all"}, 0, 0, id="stand-ins"),
         pytest.param(SAMPLED, 0, 0, id="server"),
+        pytest.param(SAMPLED | PERSONAL, 0, None, id="personal layers"),
         pytest.param(SAMPLED | OWN | {"transport.kind": "zmq"}, 0, 0, id="data per device"),
+        pytest.param({"method": "dpsgd"}, None, None, id="gossip"),
         pytest.param({"aggregation.final_average": True}, 0, 0, id="final average"),
     ],
 )
