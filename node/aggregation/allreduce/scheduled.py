@@ -76,7 +76,7 @@ class Scheduled(Aggregator):
         """Whether a round of gossip still keeps this model apart from the others."""
 
     def state_dict(self) -> State:
-        """Return the schedule of this epoch, whether it is broken, and the states of the codec and of gossip."""
+        """Return the schedule of this epoch, whether it is broken, and the memories of codec and gossip."""
         allreduce = self._allreduce
         return {
             "schedule": self._schedule.model_dump_json() if self._schedule else None,
