@@ -52,7 +52,10 @@ def test_saved_models_have_the_reported_scores(runs):
         expected = expected_losses(run, runs.settings)
         has_clients = not run.clients.empty
         table = run.clients.set_index("client") if has_clients else run.devices
+        if runs.has_script:  # a client that lacks the server's model logs nothing
+            table = run.rounds.groupby("device").tail(1).set_index("device")
         reported = table["test_loss"].dropna().to_dict()
+        assert reported, runs.settings
         assert reported == pytest.approx({one: expected[one] for one in reported}, rel=1e-5), runs.settings
         if has_clients and summary.how == "finished":
             assert reported.keys() == set(table.index), runs.settings
