@@ -142,7 +142,7 @@ def tensor_state(tensor: torch.Tensor) -> TensorState:
 def restore_tensor_(tensor: torch.Tensor, state: TensorState) -> None:
     """Give a tensor such a state, in its own memory if it fits."""
     values, is_trained, gradient = state
-    if isinstance(tensor, nn.parameter.UninitializedTensorMixin):
+    if isinstance(tensor, nn.UninitializedParameter | nn.UninitializedBuffer):
         tensor.materialize(values.shape)
     if tensor.shape == values.shape and not tensor.is_sparse:
         tensor.data.copy_(values)

@@ -8,8 +8,9 @@ import torch
 from torch.optim.lr_scheduler import ChainedScheduler, LRScheduler, ReduceLROnPlateau
 
 from node.host.checkpoint import State
+from node.learning.global_state.generators import GENERATORS
 from node.learning.global_state.seeded import generator_states, set_generator_states
-from node.script.epochs.objects import GENERATORS, Objects, is_stateful
+from node.script.epochs.objects import Objects, is_stateful
 from node.script.joining import JoinArguments
 from node.script.model import as_module
 from node.script.optimisers import unwrap, with_wrappers
