@@ -85,6 +85,8 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         means["rmse"] = sqrt(mean_over_devices(squares, run.started.num_test))
     mean, worst, p10 = _scores(run, means.get(score.name))
     pooled = next((run.pooled[device] for device in run.stayed if device in run.pooled), {})
+    if len({run.devices[device].last_round for device in run.survivors}) > 1:
+        pooled = {}  # a device that has left earlier has another model
     aucs = {device: auc for device, auc in metrics.get(ROC_AUC, {}).items() if isfinite(auc)}
     round_wall_s = run.round_wall_s.values
     links = run.links.values()
