@@ -45,8 +45,9 @@ def expected_losses(run, settings):
 def test_saved_models_have_the_reported_scores(runs):
     for run in map(hearsay.load, (runs.whole, runs.stopped)):
         summary = run.summary
-        # Only a script can score its own model.
-        assert bool(summary.scored_model) == (runs.has_script and summary.how == "stopped"), runs.settings
+        # Only a script can score its own model, and it has no chance after a stop or the final average.
+        is_replaced = summary.how == "stopped" or run.experiment.aggregation.final_average
+        assert bool(summary.scored_model) == (runs.has_script and is_replaced), runs.settings
         if summary.scored_model:
             continue
         expected = expected_losses(run, runs.settings)
