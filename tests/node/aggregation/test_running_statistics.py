@@ -74,7 +74,8 @@ def run(monkeypatch, scales=SCALES, *, prepare=lambda module, device: None, **se
     monkeypatch.setattr(assembly, "try_step", lambda *_, **__: 0.0)
     monkeypatch.setattr(assembly, "prepare_custom_components", lambda _: None)
     monkeypatch.setattr("node.lifecycle.stages.code_hash", lambda _: "")
-    monkeypatch.setattr("protocol.wire.codecs.codec.custom_format", lambda *_: Sixteenths())
+    for module in ("protocol.wire.codecs.codec", "node.records.component_state"):
+        monkeypatch.setattr(f"{module}.custom_format", lambda *_: Sixteenths())
     rehearsal = rehearse(three_devices(**sections))
     x = torch.stack([models[device].x for device in range(3)])
     return rehearsal, x[:, :NUM_WEIGHTS], x[:, NUM_WEIGHTS:]
