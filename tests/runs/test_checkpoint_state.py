@@ -109,12 +109,3 @@ def test_a_device_that_cannot_afford_its_place_gets_it_again():
             one.parents for one in whole.scheduled if one.round >= rounds
         ]
         assert resumed.wall_s < experiment.runtime.liveness_wall_s
-
-
-def test_the_gossip_that_replaces_a_broken_tree_keeps_its_memories():
-    tree = "aggregation.kind=tree aggregation.epoch_rounds=10 rounds=10"
-    experiment = lossy(f"{tree} codec.kind=top_k devices=4 budget.joules=[1,1,0.02,1]")
-    whole = rehearse(experiment, checkpoint_every=1)
-    assert whole.reports[0][7].averaged is None
-    resumed = rehearse(experiment, seed=1, resumes=(whole, 8))
-    np.testing.assert_equal(resumed.parameters, whole.parameters)

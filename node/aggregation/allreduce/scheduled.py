@@ -76,13 +76,12 @@ class Scheduled(Aggregator):
         """Whether a round of gossip still keeps this model apart from the others."""
 
     def state_dict(self) -> State:
-        """Return the schedule of this epoch, whether it is broken, and the memories of codec and gossip."""
+        """Return the schedule of this epoch, whether it is broken, and the state of the codec."""
         allreduce = self._allreduce
         return {
             "schedule": self._schedule.model_dump_json() if self._schedule else None,
             "broken": allreduce is not None and allreduce.broken,
             **self._codec.state_dict(),
-            **({"gossip": self.gossip.state_dict()} if self._has_gossiped else {}),
         }
 
     def load_state_dict(self, state: State) -> None:
@@ -91,9 +90,6 @@ class Scheduled(Aggregator):
         if self._allreduce is not None:
             self._allreduce.broken = state["broken"]
         self._codec.load_state_dict(state)
-        if "gossip" in state:
-            self._has_gossiped = True
-            self.gossip.load_state_dict(state["gossip"])
 
     def _on_present_hosts(self, stored: str) -> Schedule:
         """Return a stored schedule for the hosts of this start, which devices without a checkpoint use."""
