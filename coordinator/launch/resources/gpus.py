@@ -27,9 +27,9 @@ QUERY = Command(
 TRIAL = Command((sys.executable, "-P", "-m", "node", "--try-gpu"), 60.0, {"CUDA_DEVICE_ORDER": "PCI_BUS_ID"})
 """Computes once on the GPU whose number is appended, counted as by `nvidia-smi`."""
 MIB = 2**20
-CONTEXT_BYTES = 512 * MIB
+CONTEXT_BYTES = 768 * MIB
 """GPU memory of a CUDA process before it stores any data: context, kernels and cuBLAS workspaces.
-Assumed, at the high end of the usual 300 to 500 MB; it depends on card and driver."""
+Measured on an H200 with driver 580; it depends on card and driver."""
 VISIBLE = "CUDA_VISIBLE_DEVICES"
 _proven: set[str] = set()
 """UUIDs of the GPUs that have passed their trial, and whose free memory `nvidia-smi` can tell from then on.

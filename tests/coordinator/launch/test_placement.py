@@ -187,15 +187,15 @@ def test_equal_gpus_are_filled_evenly():
     assert made.gpus == (0, 1, 0, 1, 0)
     need, first, second = made.lines
     assert need == (
-        "each device needs 0.50 GiB (CUDA 0.50 GiB, model 0.00 GiB, data 0.00 GiB, a batch 0.00 GiB) and "
+        "each device needs 0.75 GiB (CUDA 0.75 GiB, model 0.00 GiB, data 0.00 GiB, a batch 0.00 GiB) and "
         "gets the GPU with the most free memory"
     )
-    assert first == "GPU 0, a card, 50.00 GiB of 100.00 GiB free: devices 0, 2, 4, which leaves 48.50 GiB"
-    assert second == "GPU 1, a card, 50.00 GiB of 100.00 GiB free: devices 1, 3, which leaves 49.00 GiB"
+    assert first == "GPU 0, a card, 50.00 GiB of 100.00 GiB free: devices 0, 2, 4, which leaves 47.75 GiB"
+    assert second == "GPU 1, a card, 50.00 GiB of 100.00 GiB free: devices 1, 3, which leaves 48.50 GiB"
 
 
 def test_gpus_with_unequal_free_memory():
-    made = place(run_of(4), (gpu(0, 2), gpu(1, 3.2)), surveyed())
+    made = place(run_of(4), (gpu(0, 3), gpu(1, 4.8)), surveyed())
     assert made.gpus == (1, 1, 1, 0)
     assert "no device" in place(run_of(1), (gpu(0, 2), gpu(1, 3)), surveyed()).lines[1]
 
@@ -228,19 +228,19 @@ def test_too_little_gpu_memory():
     with pytest.raises(BadInput) as refused:
         place(run_of(4, devices_per_gpu=1), (gpu(0, 50), gpu(1, 0.1)), surveyed())
     assert str(refused.value) == (
-        "1 of 4 devices of 0.50 GiB (CUDA 0.50 GiB, model 0.00 GiB, data 0.00 GiB, a batch 0.00 GiB) fit: "
+        "1 of 4 devices of 0.75 GiB (CUDA 0.75 GiB, model 0.00 GiB, data 0.00 GiB, a batch 0.00 GiB) fit: "
         "1 on GPU 0 (50.00 GiB free), 0 on GPU 1 (0.10 GiB free); use fewer devices, other "
         "resources.gpus, or none"
     )
 
 
 def test_auto_falls_back_to_the_cpu():
-    made = place(run_of(4, "auto"), (gpu(0, 0.7),), surveyed())
+    made = place(run_of(4, "auto"), (gpu(0, 1.0),), surveyed())
     assert made.gpus == (None,) * 4
     [line] = made.warnings
     assert line.startswith("1 of 4 devices of ")
     assert line.endswith(
-        f"1 on GPU 0 (0.70 GiB free) (workers fit: {IN_WORKERS}): devices compute on the CPU"
+        f"1 on GPU 0 (1.00 GiB free) (workers fit: {IN_WORKERS}): devices compute on the CPU"
     )
 
 

@@ -207,13 +207,13 @@ def on_gpus(monkeypatch):
 @pytest.mark.parametrize(
     ("devices", "host", "size", "per_gpu"),
     [
-        (80, {}, 1, [40, 40]),
-        (100, {}, 13, [52, 48]),  # 42 CUDA contexts fit on each card
+        (56, {}, 1, [28, 28]),
+        (100, {}, 13, [52, 48]),  # 28 CUDA contexts fit on each card
         (100, {"resources": {"gpus": "all"}}, 13, [52, 48]),
         (100, {"cores": 5}, 25, [50, 50]),
         (100, {"cores": 1}, 50, [50, 50]),
         (100, {"runtime": {"torch_threads": 4}}, 25, [50, 50]),
-        (100, {"free_gib": (1.5, 1.5)}, 25, [50, 50]),
+        (100, {"free_gib": (2.25, 2.25)}, 25, [50, 50]),
         (100, {"resources": {"devices_per_gpu": 50}}, 25, [50, 50]),
         (32, {"host_gib": 20}, 4, [16, 16]),
         (32, {"host_gib": 5}, 8, [16, 16]),
@@ -230,7 +230,7 @@ def test_a_fleet_that_fits_its_gpus_uses_them(on_gpus, devices, host, size, per_
 @pytest.mark.parametrize("asked", [{"is_open": False}, {"runtime": {"clock": "wall"}}, {"shared": "a list"}])
 @pytest.mark.parametrize(
     ("host", "why"),
-    [({"free_gib": (8,)}, "14 of 32 devices of "), ({"host_gib": 20}, "of the host's memory")],
+    [({"free_gib": (8,)}, "9 of 32 devices of "), ({"host_gib": 20}, "of the host's memory")],
 )
 def test_processes_that_do_not_fit_on_gpus(on_gpus, asked, host, why):
     found, _ = on_gpus(32, **host, **asked)

@@ -240,14 +240,14 @@ H100 = Gpu(0, "GPU-a", 80 * GIB, 80 * GIB, "H100")
 OLD_DRIVER = SURVEY.model_copy(update={"num_gpus": 0, "why_no_gpus": "the driver is too old; update it"})
 
 
-# 90 % of 80 GiB hold 143 devices of 514.2 MiB: 512 for CUDA, and 2.2 for model, data and a batch.
+# 90 % of 80 GiB hold 95 devices of 770.2 MiB: 768 for CUDA, and 2.2 for model, data and a batch.
 @pytest.mark.parametrize(
     ("seen", "survey", "verdict"),
     [
         (Seen(why="no nvidia-smi"), SURVEY, ("green", (), None)),
         (Seen(why="nvidia-smi: no driver", broken=True), SURVEY, ("yellow", (), None)),
-        (Seen((H100, replace(H100, index=1)), driver="550.1"), SURVEY, ("green", (), 286)),
-        (Seen((H100,), driver="550.1"), OLD_DRIVER, ("yellow", (), 143)),
+        (Seen((H100, replace(H100, index=1)), driver="550.1"), SURVEY, ("green", (), 190)),
+        (Seen((H100,), driver="550.1"), OLD_DRIVER, ("yellow", (), 95)),
         (Seen((H100,), driver="550.1"), None, ("yellow", (), None)),
     ],
 )
@@ -276,7 +276,7 @@ def test_gpu_that_failed_its_trial():
     [
         ({"resources": {"gpus": [0]}}, Seen(why="no nvidia-smi"), "resources.gpus = [0]"),
         ({"transport": {"kind": "nccl"}}, Seen((H100,)), "transport.kind = nccl"),
-        ({"resources": {"gpus": "all"}, "devices": 200}, Seen((H100,)), "143 of 200 devices"),
+        ({"resources": {"gpus": "all"}, "devices": 200}, Seen((H100,)), "95 of 200 devices"),
     ],
 )
 def test_gpus_refused_by_run(settings, seen, found):
