@@ -31,7 +31,7 @@ _OF_THE_MOMENT = (
     "aggregation.method",
     "aggregation.correction",
 )
-"""The parts and custom components whose state no longer fits once the other devices have gone on."""
+"""The entries of a checkpoint that a device drops if the other devices have continued without it."""
 
 
 @dataclass
@@ -105,9 +105,8 @@ class Checkpoints:
             metadata[ATTRIBUTES] = self.components.refusal(attributes)
             if metadata[ATTRIBUTES] and rounds_done < self._last_round and not self._has_warned:
                 self._has_warned = True
-                say(
-                    f"warning: {metadata[ATTRIBUTES]}"
-                )  # not to the coordinator: a path may have keys from data
+                # Not to the coordinator, since the path of an attribute may have keys from the data.
+                say(f"warning: {metadata[ATTRIBUTES]}")
         try:
             with self.files.writing(file, is_checkpoint=True) as draft:
                 write_checkpoint(draft, state, metadata)

@@ -11,16 +11,16 @@ from node.learning.global_state.attributes import Attributes, Unstorable, has_st
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
 from protocol.components.loader import load, short
-from protocol.errors import BadInput
+from protocol.errors import QuotingInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
-from protocol.host.notes import warn
+from protocol.host.notes import say, warn
 from protocol.wire.codecs.number_format import custom_format
 
 MODEL = "model.kind"
 _FACTORIES = (MODEL, "task.kind", "training.optimiser", "aggregation.method", "aggregation.correction")
-"""The components whose result holds the state; the others are called in the rounds, and hold their own."""
-_OF_EVERY_MODULE = vars(nn.Module()).keys()
+"""The settings whose function creates the object that is tracked; for others, it is the function itself."""
+_OF_EVERY_MODULE = vars(nn.Module()).keys() - {"_modules"}
 _OF_OPACUS = ("activations", "max_batch_len")
 _OF_EVERY_OPTIMISER = ("state", "param_groups", "defaults")
 
@@ -31,9 +31,7 @@ class ComponentState:
     def __init__(self, experiment: Experiment, model: FlatModel) -> None:
         self._names = device_parts(experiment)
         self._model = model
-        self._of_layers = {*_OF_EVERY_MODULE, *(_OF_OPACUS if experiment.privacy.is_on else ())} - {
-            "_modules"
-        }
+        self._of_layers = _OF_EVERY_MODULE.union(_OF_OPACUS if experiment.privacy.is_on else ())
         self._first_hooks = self._hooks()
         self._tracked: dict[str, Attributes] = {}
         self.samples: Callable[[], Iterable[torch.Tensor]] = tuple
@@ -85,17 +83,19 @@ class ComponentState:
     def load_state_dict(self, state: State, *, is_exact: bool = True) -> None:
         """Continue from a checkpoint; raises BadInput. A loss only warns unless `is_exact`."""
         if is_exact and (refusal := self.refusal(state)):
-            raise BadInput(refusal)
+            raise QuotingInput(refusal, "an attribute of a custom component cannot be stored")
         for key in sorted(state.keys() & self._tracked.keys()):
             if isinstance(state[key], str):
-                warn(f"{self._describe_loss(key, state[key])}; all its attributes begin anew")
+                say(f"warning: {self._describe_loss(key, state[key])}")  # a path may have keys from the data
+                warn(f"{key}: its attributes are reset, since one cannot be stored; see the device's output")
                 continue
             try:
                 self._tracked[key].restore(state[key], self._outside())
             except KeyError as error:
-                raise BadInput(
+                raise QuotingInput(
                     f"{key} = {short(self._names[key])}: lacks {error.args[0]}, which it had at the "
-                    "checkpoint; undo the change to its code, or start a new run"
+                    "checkpoint; undo the change to its code, or start a new run",
+                    f"{key}: has other attributes than at the checkpoint",
                 ) from error
 
     def _describe_loss(self, key: str, attribute: str) -> str:

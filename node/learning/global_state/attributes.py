@@ -137,7 +137,7 @@ class Attributes:
         return found
 
     def _change(self, one: Any, path: str, packer: Packer, flags: list[str]) -> object:  # noqa: ANN401
-        """Return what restores a part, or None if it is as it was; add its changed booleans to `flags`."""
+        """Return the changes of the object at a path, or None; add attributes that became True to `flags`."""
         if path in self._hashes:
             if isinstance(one, Iterator):  # nothing shows whether it has advanced
                 raise TypeError("an iterator")

@@ -21,7 +21,7 @@ def state_of(generator: Generator) -> object:
 
 
 def set_generator_state(generator: Generator, state: Any) -> None:  # noqa: ANN401
-    """Continue from such a state."""
+    """Load a result of `state_of` into a random generator."""
     match generator:
         case np.random.Generator():
             generator.bit_generator.state = state

@@ -112,7 +112,7 @@ class Packer:
         raise TypeError(f"it has a new {type(network).__name__}")
 
     def content(self, one: object) -> object:
-        """Return what restores an object in place; None for a container whose entries are all omitted."""
+        """Return the storable content of an array, generator, network or container; None if it is omitted."""
         if isinstance(one, nn.Module):
             return self._as_copy(one)
         if type(one) is TensorDataset:
@@ -140,7 +140,7 @@ def tensor_state(tensor: torch.Tensor) -> TensorState:
 
 
 def restore_tensor_(tensor: torch.Tensor, state: TensorState) -> None:
-    """Give a tensor such a state, in its own memory if it fits."""
+    """Load a result of `tensor_state` into a tensor, in place if the shapes are equal."""
     values, is_trained, gradient = state
     if isinstance(tensor, nn.UninitializedParameter | nn.UninitializedBuffer):
         tensor.materialize(values.shape)
