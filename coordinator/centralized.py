@@ -84,9 +84,13 @@ def _steps(experiment: Experiment, num_samples: Sequence[int]) -> dict[str, int]
     """Return the settings with which one device takes as many samples in a round as all do on average."""
     training, share = experiment.training, num_training(experiment) / num_clients(experiment)
     batch_size, epochs = training.batch_size, training.local_epochs
-    if epochs and share == 1:
-        return {"warmup_steps": training.warmup_steps * num_training(experiment)}
-    samples = sum(epochs * own or training.nominal_local_steps * min(batch_size, own) for own in num_samples)
+    passes = [training.epochs_per_round(own) if epochs and own else epochs for own in num_samples]
+    if epochs and share == 1 and min(passes, default=epochs) == epochs:
+        return {"max_round_steps": 0, "warmup_steps": training.warmup_steps * num_training(experiment)}
+    samples = sum(
+        one * own or training.nominal_local_steps * min(batch_size, own)
+        for one, own in zip(passes, num_samples, strict=True)
+    )
     steps = round(share * samples / min(batch_size, sum(num_samples)))
     return {
         "local_epochs": 0,

@@ -29,7 +29,7 @@ def run_stages(
     BadInput before the first stage if one names no run to start from.
     """
     for number, (name, experiment) in enumerate(stages.items()):
-        _check_earlier(name, experiment, list(stages)[:number])
+        check_earlier(name, experiment, list(stages)[:number])
     first = next(iter(stages.values()))
     folder = out or Path("runs") / f"{first.name}-{datetime.now():%Y%m%d-%H%M%S}"
     if not resumes:
@@ -39,7 +39,7 @@ def run_stages(
     try:
         for number, (name, experiment) in enumerate(stages.items(), start=1):
             place = (folder / f"{number}-{name}").resolve()
-            summary = run(_continued(experiment, folders), place)
+            summary = run(continued(experiment, folders), place)
             if summary is None:
                 break
             summaries[name], folders[name] = summary, place
@@ -63,7 +63,7 @@ def _earlier(experiment: Experiment) -> dict[str, Path]:
     return {key: Path(name) for key, name in named.items() if name}
 
 
-def _check_earlier(stage: str, experiment: Experiment, before: list[str]) -> None:
+def check_earlier(stage: str, experiment: Experiment, before: list[str]) -> None:
     """Raise BadInput if a stage needs the parameters of neither a stage before it nor an existing run."""
     for key, place in _earlier(experiment).items():
         if not place.exists() and place.name not in before:
@@ -71,7 +71,7 @@ def _check_earlier(stage: str, experiment: Experiment, before: list[str]) -> Non
             raise BadInput(f"stage {stage}: {key}: neither an earlier stage nor a folder: {place}{known}")
 
 
-def _continued(experiment: Experiment, folders: Mapping[str, Path]) -> Experiment:
+def continued(experiment: Experiment, folders: Mapping[str, Path]) -> Experiment:
     """Return the experiment with the folders of stages that it names; else it starts from the last one."""
     earlier = _earlier(experiment)
     if not earlier and folders:

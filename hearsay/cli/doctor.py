@@ -53,7 +53,6 @@ def doctor(
     """
     with report_errors():
         from hearsay.doctor.doctor import QUICKSTART, diagnosis_tables, examine, examine_gpus
-        from hearsay.sweeps.points.request import Request
         from hearsay.terminal.console import open_console
         from protocol.experiment.files.toml_file import load
 
@@ -66,7 +65,7 @@ def doctor(
             if gpus:
                 diagnosis = examine_gpus(interrupt)
             else:
-                is_open = Request(file or QUICKSTART, overrides or []).leaves_placement_open
+                is_open = experiment.origins.leaves_placement_open
                 diagnosis = examine(experiment, out, interrupt, launcher, is_placement_open=is_open)
         if as_json:
             typer.echo(diagnosis.model_dump_json())

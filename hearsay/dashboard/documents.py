@@ -22,7 +22,7 @@ from hearsay.dashboard.bad_links import find_bad_links, has_collisions
 from hearsay.dashboard.follower import Follower
 from hearsay.dashboard.run_files import read_sample, read_stored_summary
 from hearsay.dashboard.run_record import RunRecord
-from hearsay.dashboard.settings import setting_rows
+from hearsay.dashboard.settings import setting_rows, with_origins
 from hearsay.dashboard.stage_times import STAGES, Figures
 from hearsay.dashboard.timeline import AIR_STAGES, Span, ratio
 from protocol.arrays import Floats
@@ -56,7 +56,7 @@ def run_document(id_: str, follower: Follower) -> Object:
         "rounds": 0,
         "rounds_planned": experiment.planned_rounds if experiment else None,
         "clients": record.history.started.clients if record else 0,
-        "settings": setting_rows(experiment) if experiment else (),
+        "settings": with_origins(setting_rows(experiment), follower.origins) if experiment else (),
         "score": Score(),
         "valid": None,
         "invalid_reason": "",

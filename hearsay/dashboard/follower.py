@@ -2,6 +2,7 @@
 # See docs/decisions/results.md#the-server-of-the-dashboard
 
 from collections.abc import Generator
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from time import monotonic
@@ -24,6 +25,7 @@ from hearsay.dashboard.run_files import (
 from hearsay.dashboard.run_record import RunRecord
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.origins import StoredOrigin, read_origins
 from protocol.host.storage.run_files import EXPERIMENT, SAMPLE
 from protocol.stored.reading import stored_events
 
@@ -42,6 +44,7 @@ class Follower:
         self.folder = folder
         self._root = root
         self.experiment: Experiment | None = None
+        self.origins: dict[str, StoredOrigin] = {}
         self.record: RunRecord | None = None
         """None before the run's start."""
         self.status: Status = "starting"
@@ -121,6 +124,8 @@ class Follower:
     def _begin(self) -> None:
         self.close()
         self.experiment = read_experiment(self.folder)
+        with suppress(BadInput):  # the page can do without them
+            self.origins = read_origins(self.folder)
         self.record, self.fault, self._num_lines, self.reading = None, "", 0, 0.0
         self._tail = LogTail(self.folder, self.experiment.log.roll_bytes)
         self._lines = stored_events(self.folder, self._tail.lines())

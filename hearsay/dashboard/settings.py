@@ -1,6 +1,7 @@
 """The settings of a run as text for the dashboard, which users pass on to others."""
 
 import re
+from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import PurePath
 
@@ -10,7 +11,8 @@ from hearsay.dashboard.run_files import as_text
 from protocol.experiment.base.custom_component import PARTS
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import defaults, find_inactive, flat
-from protocol.experiment.files.overrides import FILE_KEYS
+from protocol.experiment.files.origins import StoredOrigin
+from protocol.experiment.files.paths import FILE_KEYS
 from protocol.stored.formats.settings import Object
 
 HIDDEN = "(hidden)"
@@ -41,6 +43,17 @@ def setting_rows(experiment: Experiment) -> tuple[Object, ...]:
         else:
             rows.append(_row(key, value, defaults()[key]))
     return tuple(sorted(rows, key=lambda row: not row["is_changed"]))
+
+
+def with_origins(rows: tuple[Object, ...], origins: Mapping[str, StoredOrigin]) -> list[Object]:
+    """Return the rows of a run with the origin of each value, after rows for its method and its profile."""
+    names = [_row(key, one.name, None) for key, one in origins.items() if one.name]
+    return [
+        row | {"origin": _cell(origins[row["name"]].origin), "is_changed": True}
+        if row["name"] in origins
+        else row
+        for row in (*names, *rows)
+    ]
 
 
 def setting_text(value: object) -> str:

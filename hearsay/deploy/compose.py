@@ -48,7 +48,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.files.inactive import value_of
-from protocol.experiment.files.overrides import FILE_KEYS
+from protocol.experiment.files.paths import FILE_KEYS
 from protocol.experiment.files.toml_file import files_read, with_files
 from protocol.experiment.sections.resources import ONLY_LISTED_GPUS
 from protocol.experiment.workers import with_worker_size, worker_size

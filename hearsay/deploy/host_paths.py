@@ -11,7 +11,7 @@ from typing import TextIO
 import tomli_w
 
 from coordinator.results.folder.run_folder import write_whole
-from protocol.experiment.files.overrides import FILE_KEYS, PRETRAINED_KEYS
+from protocol.experiment.files.paths import FILE_KEYS, PRETRAINED_KEYS
 from protocol.host.storage.run_files import EXPERIMENT
 
 HOST_RUNS = "HEARSAY_HOST_RUNS"

@@ -12,6 +12,7 @@ from node.site.statistics import (
     released_summary,
     sends_summary,
 )
+from node.site.terms import Terms
 from node.workloads.data.datasets import DeviceData, open_data
 from node.workloads.tasks import create_task
 from protocol.data.schema import DataSummary
@@ -37,9 +38,7 @@ class Preview:
     """With the paths of this host."""
     policy: SitePolicy | None
     has_coordinator: bool
-    has_default_terms: bool
-    min_count: int
-    """These two are as in `Admission`."""
+    terms: Terms
     files: dict[str, Path]
     code: list[Path]
     folder: Path | None
@@ -81,8 +80,7 @@ class Preview:
             experiment,
             policy,
             has_coordinator,
-            admission.has_default_terms,
-            admission.min_count,
+            admission.terms,
             admission.files,
             code,
             folder,
@@ -115,10 +113,10 @@ class Preview:
         if self.policy and welcome.start_schema:
             check_schema(self.policy, self.data, welcome.start_schema)
         if welcome.start_schema:
-            require_known_classes(self.data.summary, welcome.start_schema, experiment, self.min_count)
+            require_known_classes(self.data.summary, welcome.start_schema, experiment, self.terms.min_count)
         if not self.has_coordinator:
-            require_enough_rows(self.data.summary, self.min_count)
+            require_enough_rows(self.data.summary, self.terms.min_count)
             return
-        summary = released_summary(self.data, welcome.start_schema, self.min_count)
+        summary = released_summary(self.data, welcome.start_schema, self.terms.min_count)
         if sends_summary(experiment, welcome.device, summary):
             self.summary = summary

@@ -7,6 +7,7 @@ from hearsay.dry_run.preview import Preview
 from node.site.admission import cautions
 from node.site.gate import MIN_TEST_ROWS
 from node.site.statistics import has_own_dictionary_table
+from node.site.terms import Terms
 from protocol.data.columns import ColumnCounts
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.spelling import list_name, listed, shown
@@ -113,7 +114,7 @@ def _reports(preview: Preview) -> Iterator[str]:
     if not preview.has_coordinator:
         return
     experiment = preview.experiment
-    min_count = preview.min_count
+    min_count = preview.terms.min_count
     num_test = preview.data.summary.num_test if preview.data else max(min_count, MIN_TEST_ROWS)
     is_secure = experiment.aggregation.is_secure
     yield (
@@ -156,13 +157,13 @@ def _reports(preview: Preview) -> Iterator[str]:
         if not experiment.is_evaluation:
             yield (
                 "the model without model.local, and the shared parameters of its checkpoints"
-                if experiment.model.local and preview.has_default_terms
+                if experiment.model.local and preview.terms.keeps_personalised
                 else "the whole model and its checkpoints, with the optimiser's state"
             )
         if experiment.has_script:
             yield "the model's configuration, and a Trainer's tokenizer with its whole vocabulary"
         has_sample = experiment.has_language_model or is_custom(experiment.task.kind)
-        if has_sample and preview.welcome.device == 0 and not (preview.policy or preview.has_default_terms):
+        if has_sample and preview.welcome.device == 0 and not preview.terms.keeps_samples:
             yield "sample.txt, which may quote test samples"
     if _keeps_texts(preview):
         yield "no texts of errors and warnings"
@@ -206,7 +207,7 @@ def _comparisons(preview: Preview) -> Iterator[str]:
 
 
 def _validation_limit(preview: Preview) -> str:
-    min_count = preview.min_count
+    min_count = preview.terms.min_count
     return f", unless there are fewer than {min_count} validation rows" if min_count > 1 else ""
 
 
@@ -278,13 +279,13 @@ def _caveats(preview: Preview) -> tuple[str, ...]:
 
 def describe_terms(preview: Preview) -> Iterator[str]:
     """Yield the terms that the site's policy, if it has one, does not replace."""
-    if not preview.has_default_terms:
+    if preview.terms == Terms.of_policy(preview.policy):
         yield "none, since this site began the run with Hearsay 0.10 or earlier"
         return
-    if preview.policy is None or preview.policy.files is None:
+    if preview.terms.confines_files:
         yield f"data and code come only from {preview.experiment.folder}, including its links"
-    if preview.min_count > 1 and not preview.experiment.has_script:
-        yield f"no category, class, mean or score of fewer than {preview.min_count} rows leaves"
+    if preview.terms.min_count > 1 and not preview.experiment.has_script:
+        yield f"no category, class, mean or score of fewer than {preview.terms.min_count} rows leaves"
     yield "generated samples, and the tensors of model.local with their optimiser's state, stay here"
     if preview.policy is None:
         yield "attacks, injected faults, and private training with privacy.secret = false are refused"

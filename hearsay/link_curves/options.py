@@ -16,10 +16,11 @@ from hearsay.sweeps.points.ranges import parse_range
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.fields import names_key
 from protocol.experiment.files.inactive import Settings, flat, inactive, nested, value_of
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.profiles.catalogue import KEY as PROFILE
-from protocol.experiment.files.resolve import names_key, parse
+from protocol.experiment.files.resolve import parse
 from protocol.experiment.files.toml_file import load, with_values
 from protocol.experiment.files.toml_text import key_of
 from protocol.radio.hardware import hardware

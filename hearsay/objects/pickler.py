@@ -30,13 +30,10 @@ from hearsay.objects.origin import (
     nested_code,
     variables_of,
 )
-from protocol.components.iterators import allow_copies_of_iterators
 
 CACHED_FUNCTION = type(cache(len))
 _registering = RLock()
 """Held while modules are registered in cloudpickle, which has one list of them for the process."""
-
-allow_copies_of_iterators()
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]

@@ -7,7 +7,6 @@ from coordinator.launch.invited import COORDINATOR_KEY, InvitedLauncher
 from coordinator.launch.launcher import ExternalLauncher, Launcher, LocalLauncher
 from coordinator.launch.ray import RayLauncher
 from hearsay.running.request import RunRequest
-from hearsay.sweeps.points.request import leaves_placement_open
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import paths_as_written
 
@@ -43,7 +42,7 @@ def choose_launcher(given: LauncherOptions, request: RunRequest, *, in_compose: 
         return ExternalLauncher(given.listen, given.insecure, given.key, given.secret, relay)
     if given.launcher == "ray":
         return RayLauncher(insecure=given.insecure)
-    is_open = leaves_placement_open(request.file, request.overrides, request.stages)
+    is_open = all(one.origins.leaves_placement_open for one in (request.experiment, *request.stages.values()))
     return LocalLauncher(given.insecure, is_placement_open=is_open)
 
 

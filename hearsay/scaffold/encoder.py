@@ -134,4 +134,4 @@ def _experiment(table: Table, overrides: Sequence[str]) -> Experiment:
 
 
 def _with_overrides(table: Table, overrides: Sequence[str]) -> Experiment:
-    return with_overrides(deepcopy(table), overrides, source="--set", tell=lambda _: None)
+    return with_overrides(table, overrides, source="--set", tell=lambda _: None)

@@ -10,8 +10,8 @@ from protocol.data.spelling import shown
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.fields import names_key
 from protocol.experiment.files.recipe_rules import MIN_GROUPS
-from protocol.experiment.files.resolve import names_key
 from protocol.stored.evaluated_run import start_folder
 from protocol.stored.fixed_schema import fixed_schema
 from protocol.stored.reading import stored_experiment

@@ -7,8 +7,8 @@ from math import ceil, log, log10, sqrt
 from protocol.data.declared_schema import label_fields
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.fields import names_key
 from protocol.experiment.files.recipe import put_
-from protocol.experiment.files.resolve import names_key
 from protocol.stored.fixed_schema import fixed_schema
 from protocol.wire.node_calls import Description
 

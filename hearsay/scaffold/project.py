@@ -14,10 +14,10 @@ from hearsay.scaffold.examples import NOTEBOOK, NOTEBOOK_FILE, README, SCRIPT_FI
 from hearsay.scaffold.recipes import gains_by_mean_model
 from protocol.errors import BadInput, nearest
 from protocol.experiment.base.site_files import is_per_device, lacks_site_files, of_device
+from protocol.experiment.files.fields import settings_in
 from protocol.experiment.files.finding import FILE
 from protocol.experiment.files.methods import BEST
 from protocol.experiment.files.recipe import entries
-from protocol.experiment.files.resolve import settings_in
 from protocol.experiment.files.toml_file import files_read, load, load_stages
 
 

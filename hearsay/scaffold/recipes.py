@@ -9,10 +9,10 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.fields import names_key
 from protocol.experiment.files.recipe import KEY, entries, put_
 from protocol.experiment.files.recipe_parts import PARTS
-from protocol.experiment.files.recipe_rules import FINAL_ROUNDS, VALIDATION_FRACTION
-from protocol.experiment.files.resolve import names_key
+from protocol.experiment.files.recipe_rules import FINAL_ROUNDS, MAX_ROUND_STEPS, VALIDATION_FRACTION
 from protocol.wire.node_calls import Description
 
 IMBALANCE = 3
@@ -83,7 +83,7 @@ def _training(experiment: Experiment, described: Description) -> Table:
         "training.schedule": "cosine",
         "training.weight_decay": float(f"{min(1000 / described.num_train, 2):.2g}"),
         "training.batch_size": BATCH_SIZE,
-        "training.local_steps": min(max(round(epoch_steps), 2), 20),
+        "training.local_steps": min(max(round(epoch_steps), 2), MAX_ROUND_STEPS),
     }
     if _learns_from_pixels(experiment):
         training["training.learning_rate"] = 0.002

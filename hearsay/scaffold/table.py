@@ -4,9 +4,9 @@ import os
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from copy import deepcopy
 from itertools import count, pairwise
 from pathlib import Path
+from typing import cast
 
 import tomli_w
 
@@ -24,12 +24,13 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.limits import MIN_SECURE_DEVICES
 from protocol.experiment.base.site_files import is_per_device, lacks_site_files, of_device
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.custom_options import Table, spread_options
-from protocol.experiment.files.inactive import inactive
+from protocol.experiment.files.custom_options import Table, Value, spread_options
+from protocol.experiment.files.inactive import inactive, is_default
 from protocol.experiment.files.overrides import with_overrides
-from protocol.experiment.files.recipe import KEY, put_
+from protocol.experiment.files.recipe import put_
 from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE
 from protocol.experiment.files.recipe_rules import VALIDATION_FRACTION
+from protocol.experiment.files.stack import METHOD
 from protocol.experiment.files.toml_text import key_of, parse_value
 from protocol.stored.evaluated_run import start_folder
 from protocol.stored.fixed_schema import fixed_schema
@@ -105,9 +106,7 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
         )
     if experiment.privacy.epsilon:
         notes += privacy_notes(experiment, describe(experiment))
-    _drop_inactive_(table, experiment)
-    del table[KEY]
-    spread_options(table)
+    table = _as_table(experiment)
     data, base = table["data"], Path(os.path.realpath(folder))
     found = Path(experiment.data.file)
     if isinstance(data, dict) and found.is_relative_to(path) and path.is_relative_to(base.parent):
@@ -262,19 +261,21 @@ def _num_sites(path: Path) -> int:
     return next(device for device in count(1) if not os.path.lexists(of_device(path, device)))
 
 
-def _drop_inactive_(table: Table, experiment: Experiment) -> None:
-    """Remove the settings that overrides have left without effect, since a file must not have them."""
-    for title, section in list(table.items()):
-        if isinstance(section, dict) and title != "theory":
-            table[title] = {
-                name: one for name, one in section.items() if not inactive(experiment, f"{title}.{name}")
-            }
-            if not table[title]:
-                del table[title]
+def _as_table(experiment: Experiment) -> Table:
+    """Return the settings for an experiment's file, without those that follow from others or do nothing."""
+    table: Table = {}
+    for key, setting in experiment.origins.settings.items():
+        is_of_method = setting.origin.by == METHOD and not is_default(key, setting.value)
+        is_needed = (is_of_method or not setting.origin.by) and key != METHOD
+        is_used = key.startswith("theory.") or key.count(".") != 1 or not inactive(experiment, key)
+        if is_needed and is_used:
+            put_(table, key, cast(Value, setting.value))
+    spread_options(table)
+    return table
 
 
 def _experiment(table: Table, overrides: Sequence[str]) -> Experiment:
-    return with_overrides(deepcopy(table), overrides, source="--set", tell=lambda _: None)
+    return with_overrides(table, overrides, source="--set", tell=lambda _: None)
 
 
 def _found(experiment: Experiment, described: Description) -> str:

@@ -16,9 +16,10 @@ from hearsay.sweeps.points.grid import describe, label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
 from hearsay.sweeps.points.record import Cell, Numbers, PointRecord, SweepRecord
 from hearsay.sweeps.recorder import SweepResult
-from hearsay.sweeps.tuning import TUNING, tuning_caption
+from hearsay.sweeps.tuning import tuning_caption
 from hearsay.terminal.wide_tables import fitted
 from protocol.experiment.files.variants import KEY as VARIANT
+from protocol.host.storage.run_files import TUNING
 from protocol.wording import APART_NOTE, MARK
 
 MAX_REASONS = 10

@@ -73,7 +73,7 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     if session.place.policy:
         check_data(session.place.policy, data)
     if session.place.is_site and session.coordinator and before is None:
-        require_second_site(summary, experiment, session.gate.min_count)
+        require_second_site(summary, experiment, session.gate.terms.min_count)
     if summary.has_own_test and evaluates_mean(experiment):  # only a device knows this of a user's function
         raise BadInput(OWN_TEST_SETS)
     if session.place.policy and summary.is_local:  # a site that refuses sends no statistics
@@ -88,7 +88,7 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     share = as_attacked(data.share(schema), experiment, schema.labels, device)
     if share.validation and summary.is_local:
         without_validation = summary.model_copy(update={"num_train": len(share.train)})
-        require_enough_rows(without_validation, session.gate.min_count)
+        require_enough_rows(without_validation, session.gate.terms.min_count)
     if experiment.is_evaluation and before:
         warn_of_leakage(data, share, before)
     if not summary.is_local:  # in a worker, only the first device has called a custom function for them
@@ -99,7 +99,7 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
 def _check_schema(session: Session[Supervisor], data: DeviceData, schema: Schema) -> None:
     if session.place.policy:
         check_schema(session.place.policy, data, schema)
-    require_known_classes(data.summary, schema, data.experiment, session.gate.min_count)
+    require_known_classes(data.summary, schema, data.experiment, session.gate.terms.min_count)
 
 
 def _warn_of_unknown_class_sizes(experiment: Experiment, schema: Schema) -> None:
@@ -115,7 +115,7 @@ def _warn_of_unknown_class_sizes(experiment: Experiment, schema: Schema) -> None
 def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSummary:
     """Return the statistics that may leave the device, once the names of its columns are accepted."""
     experiment = data.experiment
-    min_count = session.gate.min_count
+    min_count = session.gate.terms.min_count
     if session.coordinator is None:  # they are only compared with the schema, on this host
         require_enough_rows(data.summary, min_count)
         return data.summary

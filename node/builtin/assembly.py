@@ -337,7 +337,7 @@ def _create_final_model(
     if experiment.has_final_average:
         final_model.final_average = FinalAverage(averager.collective)
     if experiment.validation.is_on:
-        min_count = participant.session.gate.min_count
+        min_count = participant.session.gate.terms.min_count
         final_model.best_round = BestRound(learner.trainer, averager, min_count=min_count)
     return final_model
 

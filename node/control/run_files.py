@@ -177,7 +177,7 @@ class RemoteFolder(RunFiles):
         rounds of this device's checkpoints in the run folder. attend: called now and then during any wait.
         """
         gate = self._control.gate
-        if name == SAMPLE and (gate.policy or gate.has_default_terms):  # it may quote test samples
+        if name == SAMPLE and gate.terms.keeps_samples:
             content.close()
             return
 

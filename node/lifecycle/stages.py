@@ -257,7 +257,7 @@ def take_part(
         **announced,
     )
     protections = None
-    if session.gate.has_default_terms and session.place.folder:
+    if session.gate.terms.keeps_protections and session.place.folder:
         has_coordinator = session.coordinator is not None
         protections = OfferedProtections(welcome, session.place.folder, has_coordinator, ready.num_samples)
         protections.check()
@@ -271,7 +271,7 @@ def take_part(
         files = stack.enter_context(
             open_run_files(session.coordinator, welcome, session.place.folder, session.gate)
         )
-        files.keeps_personalised = session.gate.has_default_terms and model.has_personalised
+        files.keeps_personalised = session.gate.terms.keeps_personalised and model.has_personalised
         if stored:
             ready = ready.model_copy(update={"stored": stored.find(files.own_folder)})
         transport, start = stack.enter_context(get_ready(session, ready))

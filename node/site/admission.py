@@ -9,9 +9,8 @@ from pathlib import Path
 from node.host.run_folder import sees_run_folder
 from node.site.protections import OfferedProtections
 from node.site.record import DisclosureRecord
+from node.site.terms import Terms
 from protocol.data.spelling import listed
-from protocol.experiment.base.custom_component import is_custom
-from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import loaded_components
 from protocol.experiment.files.site_paths import EARLIER_MODELS
@@ -26,7 +25,7 @@ from protocol.experiment.site_policy.checks import (
     file_hash,
     files_of_site,
 )
-from protocol.experiment.site_policy.policy import MIN_COUNT, SitePolicy, refusal
+from protocol.experiment.site_policy.policy import SitePolicy, refusal
 from protocol.host.notes import say
 from protocol.host.status import own_status
 from protocol.stored.formats.settings import RELEASE, Release
@@ -35,8 +34,6 @@ from protocol.stored.site_history import release_that_began
 from protocol.stored.site_privacy import has_started
 from protocol.stored.site_protections import Protections, remember_protections
 from protocol.wire.messages.from_coordinator import Welcome
-
-_FIRST_WITH_DEFAULT_TERMS = Release(0, 11)
 
 
 @dataclass(frozen=True)
@@ -50,6 +47,7 @@ class Admission:
     has_coordinator: bool
     release: Release
     """The release under which the site began this run; today's for a new run."""
+    terms: Terms
 
     @classmethod
     def of(
@@ -72,23 +70,9 @@ class Admission:
         """
         site = Site(run_id=welcome.run_id, device=welcome.device)
         release = release_that_began(folder, site, here) if folder else RELEASE
-        return cls(policy, welcome, here, folder, has_coordinator, release)
-
-    @property
-    def has_default_terms(self) -> bool:
-        """Whether the terms hold that need no policy. A run keeps the terms with which it began."""
-        return self.release >= _FIRST_WITH_DEFAULT_TERMS
-
-    @property
-    def min_count(self) -> int:
-        """The fewest rows behind a statistic that leaves the site.
-
-        The default does not cover data that all sites have, or a script, whose rows Hearsay does not know.
-        """
-        if self.policy and self.policy.min_count:
-            return self.policy.min_count
-        may_be_own = is_per_device(self.here.data.file) or is_custom(self.here.data.kind)
-        return MIN_COUNT if self.has_default_terms and may_be_own and not self.here.has_script else 1
+        return cls(
+            policy, welcome, here, folder, has_coordinator, release, Terms.of_site(policy, here, release)
+        )
 
     @property
     def files(self) -> dict[str, Path]:
@@ -107,19 +91,19 @@ class Admission:
             check_settings(self.policy, self.here)
             check_files(self.policy, files, self.welcome.device)
             check_code(self.policy, self.components)
-        if self.has_default_terms:
+        if self.terms.refuses_unsafe_settings:
             check_default_settings(self.policy, self.here)
-            if self.policy is None or self.policy.files is None:
-                check_working_folder(self.here, files, self.welcome.device)
+        if self.terms.confines_files:
+            check_working_folder(self.here, files, self.welcome.device)
         training = self.here.training
-        if training.calibration_rounds and training.batch_size < self.min_count:
+        if training.calibration_rounds and training.batch_size < self.terms.min_count:
             raise refusal(
-                "min_count", f"calibration needs a training.batch_size of at least {self.min_count}"
+                "min_count", f"calibration needs a training.batch_size of at least {self.terms.min_count}"
             )
 
     def check_protections(self, num_samples: int = 0) -> None:
         """Raise PolicyRefusal if an earlier run had more protection; 0 samples: they are not known yet."""
-        if self.has_default_terms and self.folder:
+        if self.terms.keeps_protections and self.folder:
             OfferedProtections(self.welcome, self.folder, self.has_coordinator, num_samples).check()
 
     def open_record(self) -> DisclosureRecord:
@@ -137,7 +121,7 @@ class Admission:
         assert self.folder is not None
         self.check_terms()
         self.check_protections()
-        if self.has_default_terms:  # before this run can replace a record that they follow from
+        if self.terms.keeps_protections:  # before this run can replace a record that they follow from
             remember_protections(self.folder, Protections())
         record.store_settings(self._settings_text())
         files = [*self.files.values(), *code_files(self.components)]

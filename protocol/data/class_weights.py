@@ -22,9 +22,12 @@ def balanced_weights(
     class already amplifies that class, and weights from pooled counts would amplify it again.
     """
     training, index, shares = experiment.training, class_indexer(labels), [0.0] * labels.num_outputs
-    by_samples = training.device_weights == "samples" or training.local_epochs > 0
     for sizes in of_devices:
-        total = 1 if by_samples else sum(size for _, size in sizes)
+        total: float = sum(size for _, size in sizes)
+        if training.device_weights == "samples":
+            total = 1
+        elif training.local_epochs:  # a device counts by its steps
+            total = training.local_epochs / training.epochs_per_round(int(total))
         for label, size in sizes:
             shares[index(label)] += size / total
     mean = fsum(shares) / max(1, sum(map(bool, shares)))

@@ -6,8 +6,11 @@ every Experiment can be planned.
 
 from collections.abc import Iterator
 
+from pydantic import PrivateAttr
+
 from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, MethodSpec
+from protocol.experiment.base.origins import Origins
 from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.checks.conflicts import find_conflicts
 from protocol.experiment.checks.traits import EXACT_DIFFUSION, is_possible
@@ -19,6 +22,19 @@ class Experiment(UncheckedExperiment):
 
     Each setting is a read-only attribute, such as `experiment.radio.kind`.
     """
+
+    _origins: Origins = PrivateAttr(default_factory=Origins)
+
+    @property
+    def origins(self) -> Origins:
+        """Where its values came from; empty unless it was resolved from a file or from Python's settings."""
+        return self._origins
+
+    def with_origins(self, origins: Origins) -> "Experiment":
+        """Return an equal experiment that knows where its values came from."""
+        copy = self.model_copy()
+        copy._origins = origins
+        return copy
 
     @property
     def correction(self) -> str:

@@ -71,7 +71,7 @@ class UncheckedExperiment(Section):
     aggregation: Annotated[Aggregation, When("aggregation.kind != none")] = Aggregation()
     graph: Annotated[Graph, When("aggregation.kind != none")] = Graph()
     radio: Annotated[Radio, When("radio.kind != ideal")] = Radio()
-    policy: PolicySection = PolicySection()
+    policy: Annotated[PolicySection, When("aggregation.kind != none")] = PolicySection()
     mobility: Annotated[Mobility, When("mobility.kind = random_waypoint")] = Mobility()
     trace: Annotated[Trace, When("graph.kind = trace|contacts or mobility.kind = trace")] = Trace()
     device: Device = Device()

@@ -1,64 +1,77 @@
-"""The release that began a folder, whose defaults apply when a command is repeated there."""
+"""How a folder began. A command that is repeated there keeps the defaults and the way of tuning of then."""
 
-from os.path import isdir
+from dataclasses import replace
+from os.path import isdir, isfile
 from pathlib import Path
+from typing import Literal, TypeAlias
+
+from pydantic import BaseModel, ValidationError
 
 from protocol.errors import BadInput
 from protocol.experiment.files.finding import read_experiment
-from protocol.experiment.files.toml_text import TomlSource, TomlText, text_of
+from protocol.experiment.files.toml_text import Document, TomlSource
 from protocol.host.notes import note
 from protocol.host.storage.files import atomic_file, read_stored
-from protocol.host.storage.run_files import EXPERIMENT
-from protocol.stored.formats.settings import RELEASE, Release, parse_release, stamp_of
-from protocol.stored.reading import StoredSettings
+from protocol.host.storage.run_files import TUNING
+from protocol.stored.formats import studies
+from protocol.stored.formats.settings import RELEASE, Release
 from protocol.stored.version import FORMAT, check_format
 
-BEGUN_BY = ".begun-by"
-"""File with the release that began a study. It is hidden, so that `STUDY/*` still names only runs."""
-_RUNS = ("", "*/", "points/*/", "tuning/*/", "tuning/points/*/")
-"""Where a run, its stages and the runs of a study are."""
+STUDY = ".study.json"
+"""The record of a study. It is hidden, so that `STUDY/*` still names only runs."""
+
+TuneOn: TypeAlias = Literal["test", "holdout", "validation"]
+"""What compares candidates: the final score on the test set or on held-out rows, or the validation loss."""
 
 
-def as_begun(file: TomlSource, out: Path | None, known: Release | None = None) -> TomlSource:
-    """Return an experiment file with the defaults of the release that began a folder; raises BadInput.
+class Study(BaseModel, frozen=True):
+    """What a study keeps from its beginning, even if all its runs are replaced."""
 
-    known: the result of `begun_by`, for callers with many files.
+    begun_by: Release = RELEASE
+    tuned_on: TuneOn | None = None
+
+
+def as_begun(file: TomlSource, out: Path | None, known: Release | None = None) -> Document:
+    """Read an experiment file, with the defaults of the release that began a folder; raises BadInput.
+
+    known: the release, for callers with many files.
     """
-    is_decided = isinstance(file, TomlText) and file.release is not None
-    if out is None or is_decided or (release := known or begun_by(out)) == RELEASE:
-        return file
-    read_experiment(file)  # explains a path that names no experiment
+    document = read_experiment(file)
+    if out is None or document.begun_by or (release := known or read_study(out).begun_by) == RELEASE:
+        return document
     note(f"note: {out}: keeps the defaults of Hearsay {release}, which began it; a new folder gets today's")
-    return TomlText(text_of(file), file.parent, str(file), release)
+    return replace(document, begun_by=release)
 
 
-def begun_by(folder: Path) -> Release:
-    """Return the release that began a run or a study, and today's for a new folder; raises BadInput."""
-    if not isdir(folder):  # noqa: PTH112  # Path.is_dir raises for long names
-        return RELEASE
-    remedy = f"expected a release, such as {RELEASE}"
-    if recorded := read_stored(folder / BEGUN_BY, lambda text: parse_release(text.decode()), remedy):
+def read_study(folder: Path | None) -> Study:
+    """Return how a study or a run began, and today's terms for a new folder; raises BadInput."""
+    if folder is None or not isdir(folder := _home(folder)):  # noqa: PTH112  # is_dir raises for long names
+        return Study()
+    if recorded := read_stored(folder / STUDY, Study.model_validate_json, "restore it, or delete it"):
         return recorded
     stated = check_format(folder) or FORMAT
-    files = (file for runs in _RUNS for file in folder.glob(f"{runs}{EXPERIMENT}"))
-    return min([RELEASE if stated == FORMAT else Release(0, stated), *map(_written_by, files)])
-
-
-def remember_release(study: Path, release: Release) -> None:
-    """Record an earlier release in the folder of a study, whose runs may all be replaced; raises BadInput."""
-    if release < RELEASE and not (study / BEGUN_BY).exists():
-        try:
-            study.mkdir(exist_ok=True)
-            with atomic_file(study / BEGUN_BY, flushed=True) as draft:
-                draft.write_text(f"{release}\n", encoding="utf-8")
-        except OSError as error:
-            raise BadInput(f"{study}: cannot be written ({error.strerror})") from error
-
-
-def _written_by(file: Path) -> Release:
-    """Return the release that stored a run's settings; today's for a user's file or a damaged one."""
+    release = studies.begun_by(folder, RELEASE if stated == FORMAT else Release(0, stated))
     try:
-        text = file.read_text(encoding="utf-8")
-        return RELEASE if stamp_of(text) in (None, RELEASE) else StoredSettings.parse(text).release
-    except OSError, ValueError, RecursionError:
-        return RELEASE
+        return Study.model_validate({"begun_by": release, "tuned_on": studies.tuned_on(folder)})
+    except ValidationError as error:
+        raise BadInput(
+            f"{folder / TUNING / studies.TUNED_ON}: is damaged; delete it, and pass --tune-on"
+        ) from error
+
+
+def record_study(folder: Path, tuned_on: TuneOn | None = None) -> None:
+    """Write the record of a study, unless it has one with this way of tuning; raises BadInput."""
+    file, before = _home(folder) / STUDY, read_study(folder)
+    if file.exists() and tuned_on in (None, before.tuned_on):
+        return
+    study = Study(begun_by=before.begun_by, tuned_on=tuned_on or before.tuned_on)
+    try:
+        with atomic_file(file, flushed=True) as draft:
+            draft.write_text(study.model_dump_json() + "\n", encoding="utf-8")
+    except OSError as error:
+        raise BadInput(f"{folder}: cannot be written ({error.strerror})") from error
+
+
+def _home(folder: Path) -> Path:
+    """Return the folder with the record; tuning runs share that of their study."""
+    return folder.parent if folder.name == TUNING and isfile(folder.parent / STUDY) else folder  # noqa: PTH113

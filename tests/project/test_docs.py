@@ -27,7 +27,7 @@ from node.radio.buckets import cut_frame
 from node.radio.phy import FrameFormat
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.overrides import with_overrides
-from protocol.experiment.files.stages import stages_of, with_stage
+from protocol.experiment.files.stages import stages_of
 from protocol.experiment.files.toml_file import load_stages
 from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.stored.formats.settings import REMOVED_KEYS, RENAMED_KEYS
@@ -126,7 +126,7 @@ def test_example_experiments_are_valid(page):
             continue
         table.pop("variants", None)  # test_guides.py compares them with an example that runs
         for stage in stages_of(table, source) or [""]:
-            with_overrides(with_stage(table, stage, source), (), source=source)
+            with_overrides(table, [f"stage={stage}"], source=source)
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if "<!-- Generated" not in PAGES[page]], ids=str)

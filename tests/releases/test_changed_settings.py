@@ -19,7 +19,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import options_of
 from protocol.experiment.files.inactive import defaults
 from protocol.experiment.files.toml_file import by_content, dump, load
-from protocol.stored.begun import as_begun, begun_by
+from protocol.stored.begun import as_begun, read_study
 from protocol.stored.formats.settings import (
     FORMER_DEFAULTS,
     RELEASE,
@@ -156,10 +156,14 @@ def test_folder_remembers_its_release_when_all_its_runs_are_replaced(study, chan
     (study / "clients/run").rename(out / "one")
     before = contents(out / "one")
     runs = hearsay.run_all({"one": file}, out=out, progress=False)
-    assert (runs["one"].experiment.devices, begun_by(out / "one"), begun_by(out)) == (2, RELEASE, BEGUN)
+    assert (runs["one"].experiment.devices, read_study(out / "one").begun_by, read_study(out).begun_by) == (
+        2,
+        RELEASE,
+        BEGUN,
+    )
     assert list(contents(out / ".replaced/1/one").values()) == list(before.values())
     assert [line for line in notes() if "replaced runs are kept in" in line]
-    assert begun_by(study / "new") == RELEASE
+    assert read_study(study / "new").begun_by == RELEASE
 
 
 @pytest.mark.processes

@@ -1,14 +1,15 @@
 """The files that `hearsay init` of releases 0.6 and 0.8 wrote keep their meaning in their folders."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 import hearsay
+from protocol.experiment.files.finding import read_experiment
 from protocol.experiment.files.inactive import without_inactive
 from protocol.experiment.files.toml_file import load
-from protocol.experiment.files.toml_text import TomlText
 from protocol.stored.formats.settings import Release
 from protocol.stored.reading import StoredSettings
 from tests.support.stored_study import copy_study
@@ -23,7 +24,7 @@ def assert_same_settings(stored, name):
     text = file.with_suffix(".json").read_text()
     recorded = json.loads(text.replace('"/tmp/study', f'"{stored.resolve()}'))
     release = Release(0, 6 if stored == STORED else 8)
-    today = load(TomlText(file.read_text(), file.parent, release=release))
+    today = load(replace(read_experiment(file), begun_by=release))
     assert without_inactive(today) == StoredSettings.of(recorded, release).restore()
 
 

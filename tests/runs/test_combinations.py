@@ -9,7 +9,7 @@ from coordinator.network.network import lay_out
 from node.aggregation.gossip.gossip import Gossip
 from protocol.errors import BadInput
 from protocol.experiment.checks.traits import Part, Trait, is_possible
-from protocol.experiment.files.resolve import Origins, resolve
+from protocol.experiment.files.overrides import with_overrides
 from tests.support.rehearsal import rehearse
 from tests.support.sampling import sampled
 
@@ -86,7 +86,7 @@ def combine(names, **changes):
     for key, value in settings.items():
         section, _, name = key.rpartition(".")
         (table.setdefault(section, {}) if section else table)[name] = value
-    experiment = resolve(table, Origins(), source="f")
+    experiment = with_overrides(table, (), source="f")
     lay_out(experiment)
     return experiment
 

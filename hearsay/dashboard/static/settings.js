@@ -1,4 +1,4 @@
-// The settings of a run: those that differ from the defaults, and the others on request.
+// The settings of a run: those that are not plain defaults with their origins, and the others on request.
 
 import { byId, fill, html, write } from "./dom.js";
 import { plural } from "./format.js";
@@ -16,12 +16,13 @@ export function drawSettings({ settings }) {
   write(byId("settings").querySelector("summary"), `${plural(others.length, "setting")} with default values`);
 }
 
-function item({ name, value, default: usual, is_changed: isChanged }) {
+function item({ name, value, default: usual, is_changed: isChanged, origin }) {
+  const notes = [origin, isChanged && usual && usual !== value && `default: ${usual}`].filter(Boolean);
   return html(
     "li",
     {},
     `${name} = `,
     html("strong", {}, value || "–"),
-    isChanged && usual && html("span", { class: "note" }, ` (default: ${usual})`),
+    notes.length > 0 && html("span", { class: "note" }, ` (${notes.join("; ")})`),
   );
 }

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -30,6 +31,7 @@ from hearsay.sweeps.analysis.notes import (
 )
 from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs
 from hearsay.sweeps.points.axes import SEED
+from hearsay.sweeps.points.totals import earlier_summaries
 from protocol.errors import BadInput, nearest
 from protocol.experiment.files.variants import KEY as VARIANT
 from protocol.radio.analog_values import ERRORS
@@ -156,7 +158,7 @@ def read_curves(
                 trace = _total(run, x, y, band)
                 result = _AT_END if y in TAILS else "totals of each run"
             elif x in X_COLUMNS:
-                trace = _trace(log, x, shown)
+                trace = _after_earlier_stages(_trace(log, x, shown), run.folder, x, y, of_devices=of_devices)
                 in_table, kind = _result(log, 0, shown, stored)
                 if kind == _AT_END and np.isfinite(last := in_table.over_devices[0, 0]):
                     ends_apart |= not np.isclose(trace.over_devices[0, -1], last, rtol=1e-4)
@@ -187,6 +189,22 @@ def read_curves(
     return Curves(
         x, y, band, title, is_error, curves, notes, faults, rows, result, models, target_models, colours
     )
+
+
+def _after_earlier_stages(last: Trace, folder: Path, x: str, y: str, *, of_devices: bool) -> Trace:
+    """Return the trace of a study's run behind those of its earlier stages, whose costs it includes."""
+    places, values, spent = [], [], 0.0
+    for stage, summary in earlier_summaries(folder).items():
+        log = history(read_events(stage))
+        with suppress(BadInput):  # its task may have other metrics
+            trace = _trace(log, x, y if of_devices else _progress_column(log, y))
+            places.append(spent + trace.x)
+            values.append(trace.over_devices)
+        total = getattr(summary, {"round": "rounds", "bytes": "bytes_sent"}.get(x, x))
+        if total is None:
+            raise BadInput(f"--x {x}: the stage in {stage} has no such total; use --x round")
+        spent += total
+    return Trace(np.concatenate([*places, spent + last.x]), np.hstack([*values, last.over_devices]))
 
 
 def _stored_results(summary: Summary | None) -> dict[str, float | None]:

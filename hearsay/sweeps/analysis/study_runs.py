@@ -23,6 +23,7 @@ from hearsay.sweeps.points.folder import RECORD, read_record
 from hearsay.sweeps.points.grid import Settings
 from hearsay.sweeps.points.inputs import INPUTS
 from hearsay.sweeps.points.record import PointRecord, SweepRecord
+from hearsay.sweeps.points.totals import with_earlier_stages
 from protocol.data.stored import read_data
 from protocol.errors import BadInput
 from protocol.experiment.files.inactive import defaults, find_inactive
@@ -133,7 +134,7 @@ def _read(run: StudyRun, stored: Mapping[str, JsonValue]) -> StudyRun:
         files["the script"] = " ".join(script.sources.values())
     summary = None
     with suppress(OSError, ValueError):  # it has not ended
-        summary = read_summary(run.folder)
+        summary = with_earlier_stages(read_summary(run.folder), run.folder)
     if summary and (scoring := _scoring(summary, settings)):
         files["the scoring of clients"] = scoring
     return replace(run, settings=settings, files=files, summary=summary)

@@ -5,13 +5,14 @@ from math import fsum, isfinite
 from pathlib import Path
 
 from coordinator.results.history.energy_totals import joules_of
-from coordinator.results.history.history import history
+from coordinator.results.history.history import History, history
 from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Thinned
 from coordinator.results.log.totals import total_bytes
 from hearsay.sweeps.points.record import ToTarget
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.stages import earlier_stages
 from protocol.wire.messages.from_device import Report
 
 
@@ -38,14 +39,28 @@ def check_accuracy(target: float | None, *, has_accuracy: bool) -> None:
 
 
 def costs_to(target: float, folder: Path) -> ToTarget | None:
-    """Return the costs of the run in a folder; None if it never reached the target."""
+    """Return the costs of the run in a folder, with earlier stages; None if it never reached the target."""
     from hearsay.sweeps.analysis.curves import scores  # loads pandas
 
-    run = history(read_events(folder))
-    sign = 1 if run.started.score.higher_is_better else -1
-    num_rounds = next((rounds for rounds, score in scores(run) if sign * score >= sign * target), None)
+    runs = [history(read_events(stage)) for stage in (*earlier_stages(folder).values(), folder)]
+    judged = runs[-1].started.score
+    sign = 1 if judged.higher_is_better else -1
+    costs = []
+    for run in runs:
+        reached = (rounds for rounds, score in scores(run) if sign * score >= sign * target)
+        num_rounds = next(reached, None) if run.started.score == judged else None
+        costs.append(_costs_of(run, num_rounds))
+        if num_rounds is not None:
+            return ToTarget._make(
+                None if None in values else sum(values) for values in zip(*costs, strict=True)
+            )
+    return None
+
+
+def _costs_of(run: History, num_rounds: int | None) -> ToTarget:
+    """Return the costs of the first rounds of a run; None stands for all."""
     if num_rounds is None:
-        return None
+        num_rounds = 1 + max((event.round for event in run.events if isinstance(event, Report)), default=-1)
     num_bytes, air_s, joules = 0, 0.0, []
     tx_bytes = []
     for event in run.events:

@@ -1,5 +1,6 @@
 """A point, which is one run of a study, its result, and the display of its progress."""
 
+from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -8,8 +9,11 @@ from typing import TYPE_CHECKING, Protocol
 
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.summary.summary import Summary
+from coordinator.stages import check_earlier, continued
 from hearsay.sweeps.points.inputs import find_inputs
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.host.storage.run_files import STAGES
 
 if TYPE_CHECKING:  # readers of results do not load the server
     from coordinator.control.recorder import View
@@ -25,17 +29,48 @@ class Point:
     """Folder of the finished run; it never contains a part of a run."""
     script: UserScript | None = None
     """None for built-in devices."""
-    chooses_workers: bool = False
-    """Whether the user has left open which devices share a process."""
+    earlier: Mapping[str, Experiment] = field(default_factory=dict)
+    """The stages before this one, by name."""
+    follows: Mapping[str, Path] = field(default_factory=dict)
+    """The run folders of these stages, once `runs` has placed them."""
     planned_ns: int = field(default_factory=time_ns, compare=False)
+
+    @property
+    def chooses_workers(self) -> bool:
+        """Whether the user has left open which devices share a process."""
+        return self.experiment.origins.leaves_placement_open
+
+    def runs(self, study: Path) -> "list[Point]":
+        """Return a point for each stage, each of which starts from those before it; raises BadInput."""
+        if not self.earlier:
+            return [self]
+        if self.script:
+            raise BadInput(f"{self.title}: a script runs one stage; choose it by --set stage=NAME")
+        runs: list[Point] = []
+        folders: dict[str, Path] = {}
+        for number, (name, stage) in enumerate([*self.earlier.items(), ("", self.experiment)], start=1):
+            check_earlier(name or str(number), stage, list(folders))
+            title, folder = self.title, self.folder
+            if name:
+                title, folder = (
+                    f"{title}, stage {name}",
+                    study.resolve() / STAGES / f"{folder.name},stage={number}",
+                )
+            runs.append(Point(title, continued(stage, folders), folder, follows=dict(folders)))
+            folders[name] = folder
+        return runs
 
     def inputs(self) -> dict[str, Path]:
         """Return the files and folders that it may read, besides data and those that a run copies."""
         return find_inputs(self.experiment, self.script, self.folder)
 
     def model_folders(self) -> list[Path]:
-        """Return the paths of its initial model and its teacher, and all folders that contain them."""
-        names = (self.experiment.model.start_from, self.experiment.task.teacher)
+        """Return the paths of its initial model and teacher, of earlier stages, and of all their parents."""
+        names = [
+            self.experiment.model.start_from,
+            self.experiment.task.teacher,
+            *map(str, self.follows.values()),
+        ]
         return [folder for name in names if name for folder in (Path(name), *Path(name).parents)]
 
 

@@ -24,11 +24,11 @@ from coordinator.results.summary.summary import Summary
 from hearsay.sweeps.points.grid import SweepGrid
 from hearsay.sweeps.points.point import Point, Watcher
 from hearsay.sweeps.points.ray_task import RayPoint, RayResult, run_point
-from hearsay.sweeps.tuning import TUNING
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import loaded_components
 from protocol.experiment.files.toml_file import files_read
+from protocol.host.storage.run_files import TUNING
 
 LOOK_WALL_S = 0.5
 """Time between two looks for an interrupt."""

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from hearsay.sweeps.points.axes import Axis, Texts, check_size
 from protocol.errors import BadInput
 from protocol.experiment.files.finding import read_experiment
-from protocol.experiment.files.stages import split_stage, with_stage
 from protocol.experiment.files.toml_text import TomlSource, format_value, key_of, parse_value
 from protocol.experiment.files.variants import ALL, KEY, Variant, find_variant, read_variants
 from protocol.host.notes import note
@@ -23,8 +22,7 @@ class SweptVariants:
     @classmethod
     def read(cls, file: TomlSource, overrides: Sequence[str] = ()) -> "SweptVariants":
         """Read the variants of an experiment file; raises BadInput."""
-        table = with_stage(read_experiment(file), split_stage(overrides)[0], str(file))
-        return cls(read_variants(table, str(file), file.parent), overrides, str(file))
+        return cls(read_variants(read_experiment(file)), overrides, str(file))
 
     def of(self, texts: Texts) -> Variant | None:
         """Return the variant of the point with these values of the axes; raises BadInput."""

@@ -31,7 +31,6 @@ import numpy as np
 import torch
 
 from protocol.components.imports import PREFIX
-from protocol.components.iterators import allow_copies_of_iterators
 from protocol.components.objects import loaded_classes
 from protocol.host.custom_files import custom_files
 
@@ -54,8 +53,6 @@ BYTES_PER_ITEM = 256
 """Bytes of an array that count as one item."""
 _METHODS = (MethodType, BuiltinMethodType)
 _UNSET = object()
-
-allow_copies_of_iterators()
 
 
 def users_modules() -> list[ModuleType]:

@@ -33,7 +33,7 @@ LOG_RANGE, LOG_TOLERANCE = 20.0, 1e-4
 def sampling_rate(training: Training, num_samples: int) -> float:
     """Return the probability with which a sample is in a batch; a local epoch has each once, on average."""
     if training.local_epochs:
-        return training.local_epochs / training.steps_per_round(num_samples)
+        return 1 / max(training.steps_per_epoch(num_samples), 1)
     return min(1.0, training.batch_size / num_samples)
 
 

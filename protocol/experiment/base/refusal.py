@@ -12,6 +12,8 @@ class Refusal(NamedTuple):
     """The `Trait` that the setting needs and another one breaks, if that is the reason."""
     is_of_script: bool = False
     """Whether one of the two settings is `training.loop = "script"`."""
+    keys: tuple[str, ...] = ()
+    """The settings that conflict. If a recipe has chosen one of them, it gives way."""
 
 
 class Refused(ValueError):

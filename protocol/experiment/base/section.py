@@ -96,6 +96,14 @@ class Section(Documented):
             raise Refused(conflicts)
         return self
 
+    def refusals(self) -> list[Refusal]:
+        """Return the conflicts that validation refuses: those within sections, or else those between them."""
+        values = [
+            one for value in vars(self).values() for one in (value if type(value) is tuple else [value])
+        ]
+        inner = [refusal for one in values if isinstance(one, Section) for refusal in one.refusals()]
+        return inner or Refused(self._conflicts()).refusals
+
     def _conflicts(self) -> Iterator[Refusal | str]:
         """Yield an error message for each valid value that other settings rule out."""
         yield from ()

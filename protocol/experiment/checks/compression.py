@@ -8,6 +8,7 @@ for servers and trees with 4 devices. docs/compression.md has the limits.
 from collections.abc import Iterator
 
 from protocol.experiment.base.codec_specs import StepLimits, StepSettings, codec_kinds
+from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.unchecked import UncheckedExperiment
 
 
@@ -21,8 +22,8 @@ def has_compressed_tree(experiment: UncheckedExperiment) -> bool:
     return experiment.codec.has_memory and experiment.aggregation.kind == "tree"
 
 
-def check_mixing_step(experiment: UncheckedExperiment) -> Iterator[str]:
-    """Yield an error message if gossip diverges with this step size."""
+def check_mixing_step(experiment: UncheckedExperiment) -> Iterator[Refusal]:
+    """Yield a refusal if gossip diverges with this step size."""
     if not has_compressed_gossip(experiment) or experiment.training.allow_divergence:
         return
     codec = experiment.codec
@@ -31,9 +32,10 @@ def check_mixing_step(experiment: UncheckedExperiment) -> Iterator[str]:
     if step > most:
         settings = [f"codec.kind = {codec.kind}"]
         settings += [f"codec.{name} = {getattr(codec, name):g}" for name in codec.spec.settings]
-        yield (
+        yield Refusal(
             f"aggregation.step = {step:g}: diverges above {most:g} with {' and '.join(settings)}, "
-            f"since error feedback lags behind; set it to {good_mixing_step(experiment):g}"
+            f"since error feedback lags behind; set it to {good_mixing_step(experiment):g}",
+            keys=("aggregation.step",),
         )
 
 

@@ -59,9 +59,10 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     yield from unmet
     training = experiment.training
     if not (unmet or training.local_epochs) and experiment.overlap_steps > training.nominal_local_steps:
-        yield (
+        yield Refusal(
             f"aggregation.overlap_steps = {experiment.overlap_steps}: an exchange must end within the next "
-            f"round; use at most training.local_steps = {training.local_steps}, or raise that"
+            f"round; use at most training.local_steps = {training.local_steps}, or raise that",
+            keys=("training.local_steps",),
         )
     yield from check_mixing_step(experiment)
     yield from _check_gpus(experiment)
@@ -113,14 +114,20 @@ def _check_graph(experiment: UncheckedExperiment) -> Iterator[str]:
         yield "graph.kind = edges: needs graph.file"
 
 
-def _check_pairs(experiment: UncheckedExperiment) -> Iterator[str]:
+def _check_pairs(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     """Refuse settings that need a matrix with all pairs of devices."""
     most = f"supports at most {MAX_PAIRED_DEVICES:,} devices, since it needs a matrix of all pairs"
     radio = experiment.radio
     if experiment.aggregation.is_scheduled:
-        yield f"aggregation.kind = {experiment.aggregation.kind}: {most}; use gossip"
+        yield Refusal(
+            f"aggregation.kind = {experiment.aggregation.kind}: {most}; use gossip",
+            keys=("aggregation.kind",),
+        )
     if experiment.graph.kind in ("expander", "complete") or experiment.graph.has_edges_by_round:
-        yield f"graph.kind = {experiment.graph.kind}: {most}; use fewer, or the fixed graph watts_strogatz"
+        yield Refusal(
+            f"graph.kind = {experiment.graph.kind}: {most}; use fewer, or the fixed graph watts_strogatz",
+            keys=("graph.kind",),
+        )
     elif experiment.policy.is_active:
         yield f"policy.kind = {experiment.policy.kind}: {most}; leave it out"
     elif experiment.budget.recharges:
@@ -128,7 +135,7 @@ def _check_pairs(experiment: UncheckedExperiment) -> Iterator[str]:
     elif experiment.links_change:
         yield f"graph.sleep_share = {experiment.graph.sleep_share:g}: {most}; leave it out"
     if radio.senses_power:
-        yield f"radio.sensing = power: {most}; use graph"
+        yield Refusal(f"radio.sensing = power: {most}; use graph", keys=("radio.sensing",))
     elif radio.kind == "analog":
         yield f"radio.kind = analog: {most}; use digital"
     elif radio.kind == "digital" and radio.snr == "geometry" and radio.interference != "none":

@@ -3,13 +3,14 @@
 import shlex
 from collections.abc import Iterator
 
+from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.base.site_files import of_device
 from protocol.experiment.unchecked import UncheckedExperiment
 
 _SIMULATION = "for a simulation without a guarantee, set privacy.secret = false"
 
 
-def check_private_data(experiment: UncheckedExperiment) -> Iterator[str]:
+def check_private_data(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     """Yield a message for each setting that needs statistics which a private run keeps on the devices."""
     data = experiment.data
     has_earlier_columns = experiment.model.start_from and (data.kind == "table" or data.has_encoder)
@@ -24,9 +25,10 @@ def check_private_data(experiment: UncheckedExperiment) -> Iterator[str]:
             f"public weights, or, {_SIMULATION}"
         )
     elif experiment.task.balances_decisions:
-        yield (
+        yield Refusal(
             "task.decision_rule = balanced: would reveal the sizes of the classes in a private run; list "
-            f"public weights in task.class_weights, or, {_SIMULATION}"
+            f"public weights in task.class_weights, or, {_SIMULATION}",
+            keys=("task.decision_rule",),
         )
 
 

@@ -1,17 +1,16 @@
 """Custom components in experiment files: a function's options stand beside its name, like other keys."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 from protocol.components.loader import file_of, read_keywords, read_parameters, short
 from protocol.components.objects import is_object
-from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS, PARTS, Options, is_custom, thaw
 from protocol.experiment.base.reserved_keys import is_reserved
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.fields import fields_in
-from protocol.experiment.files.inactive import conditions, value_of
+from protocol.experiment.files.fields import fields_in, settings_in
+from protocol.experiment.files.inactive import Settings, conditions, value_of
 
 Value: TypeAlias = "str | int | float | bool | list[str | int | float | bool] | Table"
 Table: TypeAlias = dict[str, Value]
@@ -53,9 +52,9 @@ def object_files(experiment: Experiment) -> dict[str, Path]:
     return {key: file for key, file in files.items() if file and is_object(file)}
 
 
-def by_section(own: Mapping[str, str]) -> dict[str, dict[str, str]]:
+def by_section[Name](own: Mapping[str, Name]) -> dict[str, dict[str, Name]]:
     """Return the custom components of each section that has any."""
-    sections: dict[str, dict[str, str]] = {}
+    sections: dict[str, dict[str, Name]] = {}
     for key, name in own.items():
         sections.setdefault(key.partition(".")[0], {})[key] = name
     return sections
@@ -67,95 +66,62 @@ def options_of(experiment: Experiment, section: str) -> dict[str, object]:
     return thaw(options)
 
 
-def gather_options(table: Table, written: Sequence[str] | None = None, folder: Path = Path()) -> None:
-    """Move the options of custom components in nested tables to `options`, in place.
+def option_keys(settings: Settings, keys: Collection[str], folder: Path) -> dict[str, str]:
+    """Return those of some keys that are options of custom components, each with its key below `options`.
 
     An option is a key that the section does not have, that only belongs to its built-in parts, or that gives
-    way to a parameter. written: dotted keys to consider; None: all. folder: that of the experiment file.
+    way to a parameter. folder: that of the experiment file.
     """
-    for name, section, own in _with_custom_components(table):
-        parts = named_parts(table)[name].values()
+    found = {}
+    for name, own in components_in(settings).items():
+        parts = named_parts(own).values()
         taken = {one for part in parts for one in read_keywords(part, folder)}
         if "data.encoder" in own:  # a usual name of its first parameter
             taken.discard("text")
-        for key in (one.partition(".")[2] for one in own):
+        for key, component in own.items():
             # No component is its own option, as it would be with `def interfere(channel)`.
-            if key in taken and not any(
-                key in (read_parameters(one, folder) or ()) for one in parts if one != section[key]
-            ):
-                taken.discard(key)
-        moved = {
-            key: section.pop(key)
-            for key in list(section)
-            if (_is_option(f"{name}.{key}", own) or (key in taken and not is_reserved(name, key)))
-            and (written is None or _is_in(f"{name}.{key}", written))
-        }
-        before = _pop_options_(section, name)
-        if options := before | moved:
-            section["options"] = options
+            inner = key.partition(".")[2]
+            if not any(inner in (read_parameters(one, folder) or ()) for one in parts if one != component):
+                taken.discard(inner)
+        for key in keys:
+            section, _, inner = key.partition(".")
+            first = inner.partition(".")[0]
+            is_taken = first in taken and not is_reserved(name, first)
+            if section == name and inner and (is_taken or _is_option(f"{name}.{first}", list(own))):
+                found[key] = f"{name}.options.{inner}"
+    return found
+
+
+def gather_options[Item](items: Mapping[str, Item], options: Mapping[str, str]) -> dict[str, Item]:
+    """Return settings by key, with the keys that `option_keys` has found in place of the written ones."""
+    return {options.get(key, key): item for key, item in items.items()}
+
+
+def components_in(settings: Settings) -> dict[str, dict[str, object]]:
+    """Return the settings that name custom components, by section and key."""
+    return by_section({key: settings[key] for key in PART_KEYS if is_custom(settings.get(key))})
+
+
+def named_parts(own: Mapping[str, object]) -> dict[str, str]:
+    """Return the components that some settings name: name without the folder of its file -> name."""
+    every = [one for value in own.values() for one in (value if isinstance(value, list | tuple) else [value])]
+    return {short(str(one)): str(one) for one in every if is_custom(one)}
 
 
 def spread_options(table: Table) -> None:
     """Move options back beside the names of components, in place; drop what only built-in parts have."""
-    for name, section, own in _with_custom_components(table):
-        options = _pop_options_(section, name)
+    for name, own in components_in(dict(settings_in(table))).items():
+        section = cast(Table, table[name])
+        options = cast(Table, section.pop("options", {}))
         usual = Experiment.model_fields[name].default.model_dump()
         for key, value in list(section.items()):
             # The default of a key that gives way would be read as an option.
-            if _is_option(f"{name}.{key}", own) or (not is_reserved(name, key) and value == usual[key]):
+            if _is_option(f"{name}.{key}", list(own)) or (not is_reserved(name, key) and value == usual[key]):
                 del section[key]
         section |= options
     for without_custom in table.values():
         if isinstance(without_custom, dict):
             without_custom.pop("options", None)
-
-
-def drop_options(table: Table, before: Mapping[str, Mapping[str, str]], folder: Path) -> None:
-    """Remove the options of custom components that other settings have replaced, in place.
-
-    An option stays if one of the other custom components of its section takes it. before: what `named_parts`
-    returned. folder: that of the experiment file.
-    """
-    now = named_parts(table)
-    for name, own in before.items():
-        section, left = table[name], own.keys() & now.get(name, {})
-        if len(left) == len(own) or not isinstance(section, dict):
-            continue
-        options = _pop_options_(section, name)
-        known = [read_parameters(own[one], folder) for one in left]
-        taken = {key: value for key, value in options.items() if any(p is None or key in p for p in known)}
-        if taken:
-            section["options"] = taken
-
-
-def named_parts(table: Table) -> dict[str, dict[str, str]]:
-    """Return the components in each section that has any: name without the folder of its file -> name."""
-    found: dict[str, dict[str, str]] = {}
-    for name, section, own in _with_custom_components(table):
-        values = [section[key.rpartition(".")[2]] for key in own]
-        every = [one for value in values for one in (value if isinstance(value, list) else [value])]
-        found[name] = {short(str(one)): str(one) for one in every if is_custom(one)}
-    return found
-
-
-def _with_custom_components(table: Table) -> list[tuple[str, Table, list[str]]]:
-    """Return name, table and keys of custom components for each section that has any."""
-    found = []
-    for name, keys in PARTS.items():
-        section = table.get(name)
-        if isinstance(section, dict):
-            own = [f"{name}.{key}" for key in keys if is_custom(section.get(key))]
-            if own:
-                found.append((name, section, own))
-    return found
-
-
-def _pop_options_(section: Table, name: str) -> Table:
-    """Remove the table of options from a section, and return it; raises BadInput if it is no table."""
-    options = section.pop("options", {})
-    if not isinstance(options, dict):
-        raise BadInput(f"{name}.options: is not a table; set each option by its name, as in {name}.width=8")
-    return options
 
 
 def _is_option(key: str, own: Sequence[str]) -> bool:
@@ -167,7 +133,3 @@ def _is_option(key: str, own: Sequence[str]) -> bool:
         return True
     wanted = [one[part] for one in conditions(key) for part in own if part in one]
     return any(isinstance(values, tuple) and CUSTOM not in values for values in wanted)
-
-
-def _is_in(key: str, written: Sequence[str]) -> bool:
-    return any(f"{key}.".startswith(f"{one}.") for one in written)

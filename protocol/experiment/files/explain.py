@@ -69,11 +69,6 @@ def unknown_keys(error: ValidationError) -> list[str]:
     return [_dotted(_named(fault["loc"])) for fault in faults if fault["type"] == "extra_forbidden"]
 
 
-def unmet_traits(error: ValidationError) -> set[object]:
-    """Return the traits that some settings need and others break."""
-    return {refusal.unmet for fault in error.errors(include_url=False) for refusal in _refusals(fault)}
-
-
 def listed(errors: Sequence[str]) -> str:
     """Return a single error as it is, and of several their number and the first ones, each on a line."""
     if len(errors) == 1:

@@ -1,6 +1,6 @@
 """The fields of an experiment's sections, with the values that they accept."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from typing import Literal, get_args, get_origin
 
@@ -39,6 +39,23 @@ def _fields_below(section: object, prefix: str) -> Iterator[tuple[str, FieldInfo
 def settings_of(section: str) -> list[str]:
     """Return the dotted names directly below a section; none for a setting."""
     return [key for key in all_fields() if key.rpartition(".")[0] == section]
+
+
+def settings_in(
+    table: Mapping[str, object], section: object = Experiment, prefix: str = ""
+) -> Iterator[tuple[str, object]]:
+    """Yield the dotted key and the value of each setting in nested tables."""
+    fields = fields_in(section)
+    for name, value in table.items():
+        if isinstance(value, dict) and name in fields and fields_in(fields[name].annotation):
+            yield from settings_in(value, fields[name].annotation, f"{prefix}{name}.")
+        else:
+            yield f"{prefix}{name}", value
+
+
+def names_key(keys: Iterable[str], *wanted: str) -> bool:
+    """Say whether keys contain one of the wanted keys or its section."""
+    return any(f"{key}.".startswith(f"{name}.") for name in keys for key in wanted)
 
 
 def choices_of(annotation: object) -> list[str]:

@@ -145,6 +145,11 @@ def implied_by(key: str, written: Settings = MappingProxyType({})) -> dict[str, 
     if key in IMPLIED_UNLESS:
         implied, other, wanted = IMPLIED_UNLESS[key]
         return {} if is_wanted(written.get(other, defaults()[other]), wanted) else implied
+    return _always_implied_by(key)
+
+
+@cache
+def _always_implied_by(key: str) -> dict[str, str | float]:
     if key.startswith("theory."):  # plans read them in any case
         return {}
     parts = key.split(".")
@@ -191,12 +196,12 @@ def defaults(release: Release = RELEASE) -> Settings:
 
 def is_default(key: str, value: object) -> bool:
     """Return whether a value is or was the default of a setting, which the file of a run spells out."""
-    return value == defaults()[key] or was_default(key, value)
+    return is_equal(value, defaults()[key]) or was_default(key, value)
 
 
-def is_spelled_out(written: Settings) -> bool:
-    """Return whether the settings of a file include the defaults, as those of a run folder do."""
-    return len(written) > len(defaults()) / 2
+def is_equal(written: object, validated: object) -> bool:
+    """Return whether a value of a file equals one of an experiment, which has tuples in place of lists."""
+    return written == validated or (isinstance(written, list) and tuple(written) == validated)
 
 
 def nested(settings: Settings) -> dict[str, object]:
@@ -210,6 +215,23 @@ def nested(settings: Settings) -> dict[str, object]:
             inner = found if isinstance(found, dict) else {}  # validation names a value in place of a section
         inner[name] = value
     return table
+
+
+def unvalidated(experiment: Experiment, values: Settings) -> Experiment:
+    """Return an experiment with other values, which must have been validated, or be constants of Hearsay."""
+    changed = _updated(experiment, nested(values))
+    changed.model_post_init(None)
+    return changed
+
+
+def _updated[Model: BaseModel](section: Model, table: Settings) -> Model:
+    update = dict(table)
+    for name, value in table.items():
+        if isinstance(value, dict):
+            update[name] = _updated(getattr(section, name), value)
+        elif isinstance(value, list):
+            update[name] = tuple(value)
+    return section.model_copy(update=update)
 
 
 def value_of(experiment: Experiment, key: str) -> object:

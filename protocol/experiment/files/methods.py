@@ -1,17 +1,18 @@
 """Methods by name: `method = "choco"` stands for some settings. docs/methods.md describes each."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from protocol.errors import BadInput, nearest
 from protocol.experiment.base.codec_specs import codec_spec
 from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.base.origins import Origin, Rank, Setting
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.custom_options import Table, Value
-from protocol.experiment.files.inactive import defaults, flat, implied_by, is_default, value_of
-from protocol.experiment.files.resolve import settings_in
+from protocol.experiment.files.custom_options import Value
+from protocol.experiment.files.inactive import defaults, implied_by, is_default, value_of
+from protocol.experiment.files.stack import METHOD, Stack, rank_of_values
 
-KEY = "method"
+KEY = METHOD
 HELP = "A named method (see `hearsay docs methods`): a preset of settings, which `hearsay plan` shows."
 
 PLAIN: Mapping[str, Value] = {
@@ -85,36 +86,21 @@ BEST = "two_bits"
 """The method without a server that reaches an accuracy with the least energy; `hearsay init` writes it."""
 
 
-class Named(NamedTuple):
-    """What the name of a method has changed in a table."""
+def expand_method_(stack: Stack, in_file: Setting | None, source: str) -> str:
+    """Replace the name of a method by its settings, and return a line that lists them; raises BadInput.
 
-    keys: Sequence[str] = ()
-    """Keys that count for more than those of the file."""
-    note: str = ""
-    offered: Sequence[str] = ()
-    """Keys that need no effect."""
+    A name gives way to the other keys of its own layer. It replaces the method of lower layers, also if that
+    is spelled out, so that a name means the same in every sweep.
 
-
-def split_method(overrides: Sequence[str]) -> tuple[str | None, list[str]]:
-    """Return the method that `method=NAME` chooses, if any, and the other overrides."""
-    pairs = [one.partition("=") for one in overrides]
-    names = [value.strip(" \"'") for key, _, value in pairs if key.strip() == KEY]
-    return names[-1] if names else None, [
-        one for one, pair in zip(overrides, pairs, strict=True) if pair[0].strip() != KEY
-    ]
-
-
-def apply_method_(table: Table, chosen: str | None, source: str, overridden: Sequence[str] = ()) -> Named:
-    """Replace the name of a method in nested tables by its settings; raises BadInput.
-
-    A name in the file gives way to the file's other keys. One that an override has chosen replaces the method
-    of the file, also if that is spelled out, so that a name means the same in every sweep.
-    overridden: keys that get other values later, so the note shows none for them.
+    Args:
+        stack: The merged layers.
+        in_file: The name that the file itself gives, which a higher layer may have replaced.
+        source: The beginning of an error message.
     """
-    in_file = table.pop(KEY, None)
-    name = in_file if chosen is None else chosen
-    if name is None:
-        return Named()
+    if KEY not in stack.settings:
+        return ""
+    named = stack.names[KEY] = stack.settings.pop(KEY)
+    name, rank = named.value, rank_of_values(named)
     if is_custom(name):
         raise BadInput(
             f'{source}: {KEY} = {name}: takes only built-in names; write aggregation.method = "{name}", and '
@@ -122,35 +108,38 @@ def apply_method_(table: Table, chosen: str | None, source: str, overridden: Seq
         )
     if not isinstance(name, str) or name not in METHODS:
         raise BadInput(f"{source}: {KEY} = {name}: unknown method; {nearest(str(name), METHODS)}")
-    method, usual, shown, keys = METHODS[name], flat(Experiment()), [], []
-    adjustable = {**method.tunable, **method.network}
-    settings = {**PLAIN, **method.defining, **adjustable}
-    if chosen is not None and _is_sparse(table, in_file):  # its short step would slow down other methods
-        settings.setdefault("aggregation.step", 1.0)
-    dropped = _leftovers(dict(settings_in(table)), in_file, name) if chosen not in (None, in_file) else []
-    for title, _, inner in (key.partition(".") for key in dropped):
-        if isinstance(section := table.get(title), dict):
-            del section[inner]
-            if inner == "kind":  # else the defaults in the file of a run folder would each imply one
-                section[inner] = str(usual[f"{title}.kind"])
-    for key, value in settings.items():
-        title, _, inner = key.partition(".")
-        section = table.setdefault(title, {})
-        if not isinstance(section, dict):  # refused later
-            continue
-        # Written, it would imply the settings that it needs.
-        if value is False and inner not in section and key not in method.network:
-            continue
-        before = section.setdefault(inner, value)
-        # The file of a run folder spells out all defaults, which tune nothing.
-        if chosen is not None and (key not in adjustable or before == value or is_default(key, before)):
-            section[inner] = value
-            keys.append(key)
-        if key in method.defining or section[inner] != usual[key] or before != value:
-            shown.append(f"{key} (overridden)" if key in overridden else f"{key} = {section[inner]}".lower())
-    without = f"; it drops {', '.join(dropped)} of the file's method" if dropped else ""
-    offered = [key for key in method.network if key not in overridden]
-    return Named(keys, f"{KEY} = {name} stands for {', '.join(shown)}{without}", offered)
+    method, origin = METHODS[name], Origin(rank, "", by=KEY)
+    values = {**PLAIN, **method.defining, **method.tunable, **method.network}
+    if rank > Rank.FILE:
+        former = in_file.value if in_file else None
+        lower = {key: one.value for key, one in stack.settings.items() if one.rank < rank}
+        if _is_sparse(lower, former):  # its short step would slow down other methods
+            values.setdefault("aggregation.step", 1.0)
+        for key in _leftovers(lower, former, name) if name != former else ():
+            stack.drop(key, {KEY: name})
+    shown = []
+    for key, value in values.items():
+        before = stack.settings.get(key)
+        is_tuned = before is not None and before.value != value and not is_default(key, before.value)
+        if key in method.tunable:
+            stack.suggested[key] = Setting(value, origin)
+        is_kept = is_tuned and (
+            key in method.tunable or (key in method.network and before and before.is_written)
+        )
+        if stack.is_below(key, rank) and not is_kept:
+            if is_tuned:
+                stack.drop(key, {KEY: name})
+            stack.settings[key] = Setting(value, origin)
+        now = stack.settings.get(key)
+        if now and now.rank > rank and (key in method.defining or value != defaults()[key]):
+            shown.append(f"{key} (overridden)")
+        elif (
+            now and now.rank <= rank and (key in method.defining or is_tuned or now.value != defaults()[key])
+        ):
+            shown.append(f"{key} = {now.value}".lower())
+    switched_off = [key for key, value in method.defining.items() if value is False]
+    stack.optional |= {key for key in (*method.network, *switched_off) if stack.is_below(key, Rank.VARIANT)}
+    return f"{KEY} = {name} stands for {', '.join(shown) or 'plain gossip'}"
 
 
 def _leftovers(written: Mapping[str, object], in_file: object, chosen: str) -> list[str]:
@@ -176,7 +165,7 @@ def _leftovers(written: Mapping[str, object], in_file: object, chosen: str) -> l
     return sorted(found & written.keys())
 
 
-def mislabelled(experiment: Experiment, chosen: str | None) -> Iterator[str]:
+def mislabelled(experiment: Experiment, chosen: object) -> Iterator[str]:
     """Yield a warning if the remaining settings turn the method of an override into another one."""
     for name, key, other in (
         ("fedavg", _STALENESS, "fedbuff"),
@@ -193,9 +182,7 @@ def mislabelled(experiment: Experiment, chosen: str | None) -> Iterator[str]:
             yield f"{KEY} = {name} runs with {key} = {value}, like {other}; remove it for plain {name}"
 
 
-def _is_sparse(table: Table, name: object) -> bool:
+def _is_sparse(written: Mapping[str, object], name: object) -> bool:
     """Say whether a file, with the method that it names, has a codec that needs a short mixing step."""
-    codec, method = table.get("codec"), METHODS.get(str(name))
-    of_name = method.defining.get("codec.kind") if method else None
-    kind = codec.get("kind", of_name) if isinstance(codec, dict) else of_name
-    return codec_spec(str(kind)).needs_short_step
+    of_name = METHODS.get(str(name), Preset({})).defining.get("codec.kind")
+    return codec_spec(str(written.get("codec.kind", of_name))).needs_short_step

@@ -87,6 +87,11 @@ def _simulated_time(settings: Settings) -> Table:
     return substitutes
 
 
+def _after_real_time(settings: Settings) -> tuple[str, ...]:
+    """Return the ideal radio, since simulated costs should include transmissions; secure sums need it."""
+    return () if settings["aggregation.secure"] else ("radio.kind",)
+
+
 PARTS: Mapping[str, RecipePart] = {
     "model.kind": RecipePart(("model.channels", "model.damp_gradients"), _perceptron),
     # AdamW's decoupled weight decay would be a huge L2 penalty for SGD.
@@ -98,10 +103,12 @@ PARTS: Mapping[str, RecipePart] = {
         ("validation.patience_rounds", "validation.cap_loss", "validation.verdict", "validation.final_rounds")
     ),
     "radio.kind": RecipePart(("runtime.clock",), _simulated_time),
-    "runtime.clock": RecipePart((), _simulated_time),
+    "runtime.clock": RecipePart((), _simulated_time, _after_real_time),
 }
 """The parts by their leading settings, in the order in which they are replaced. Any other setting of a recipe
 gives way alone, to its default."""
+FALLBACKS: Table = {"radio.cast": "unicast", "radio.sensing": "graph", "radio.symmetric": False}
+"""The defaults that give way like the values of a recipe, and what then replaces them."""
 
 
 def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[str]:
@@ -120,6 +127,8 @@ def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[st
         yield "training.optimiser"
     if "training.clip_norm" in listed and (optimiser != "sgd" or settings["training.clip_norm"] == inf):
         yield "training.clip_norm"
+    if "training.local_epochs" in listed and settings["training.local_epochs"] != 1:
+        yield "training.max_round_steps"
     if "model.damp_gradients" in listed and optimiser == "adamw":
         yield "model.damp_gradients"
     # The decay is too strong for an L2 penalty, and for weights that must grow to the size of the labels.

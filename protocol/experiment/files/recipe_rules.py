@@ -3,25 +3,26 @@
 No rule may depend on the samples, which a coordinator cannot read under Compose or at sites.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.base.origins import Origin, Rank, Setting
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.checks.compression import check_mixing_step, good_mixing_step
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, Value
-from protocol.experiment.files.inactive import flat, inactive, nested
+from protocol.experiment.files.inactive import unvalidated
 from protocol.experiment.files.recipe_parts import TABULAR_WITH_SGD
 from protocol.stored.formats.settings import Release
 
-FIRST_WITH_RULES = Release(0, 11)
-"""Folders of earlier releases get no choices. To change a rule, keep the former one for its releases."""
 MIN_GROUPS = 5
 """With fewer, one group for testing and one for validation would take half of the rows or more."""
 VALIDATION_FRACTION = 0.15
 FINAL_ROUNDS = 10
+MAX_ROUND_STEPS = 20
+"""A large table needs far fewer passes than the run has rounds."""
 DELAYED_MOMENTUM = 0.7
 """The outer momentum with `aggregation.overlap_steps`. A higher one amplifies the delay of the exchange."""
 RATE = "training.learning_rate"
@@ -29,19 +30,19 @@ _QUADRATIC: Table = {"data.kind": "quadratic", "model.kind": "vector", "task.kin
 
 
 @dataclass
-class Draft:
+class Choices:
     """An experiment with the choices so far, whose settings may still conflict."""
 
     experiment: Experiment
     is_unwritten: Callable[[str], bool]
     """Returns whether the user has neither set a key nor implied its value."""
-    chosen: Table = field(default_factory=dict)
+    chosen: dict[str, Setting] = field(default_factory=dict)
 
     def is_open(self, key: str) -> bool:
         """Return whether neither the user nor an earlier rule has decided a setting."""
         return key not in self.chosen and self.is_unwritten(key)
 
-    def take(self, settings: Mapping[str, "Value | Computed"]) -> None:
+    def take(self, settings: Mapping[str, object], reason: str) -> None:
         """Choose those of some settings that are open."""
         found = {
             key: value.value(self.experiment) if isinstance(value, Computed) else value
@@ -49,13 +50,13 @@ class Draft:
             if self.is_open(key)
         }
         if found:
-            self.chosen |= found
-            self.experiment = Experiment.restore(nested(flat(self.experiment) | found))
+            self.chosen |= {key: Setting(value, Origin(Rank.RULE, reason)) for key, value in found.items()}
+            self.experiment = unvalidated(self.experiment, found)
 
     @property
     def has_chosen_tabular(self) -> bool:
         """Whether a rule has set `model.kind` to `tabular`. Later rules then choose its training settings."""
-        return self.chosen.get("model.kind") == "tabular"
+        return "model.kind" in self.chosen and self.experiment.model.kind == "tabular"
 
 
 class Computed(NamedTuple):
@@ -71,28 +72,30 @@ class Rule(NamedTuple):
 
     when: str
     """The condition in Markdown, for the manual."""
-    holds: Callable[[Experiment, Draft], object]
+    holds: Callable[[Experiment, Choices], object]
     settings: Mapping[str, "Value | Computed"]
+    since: Release = Release(0, 11)
+    """The first release that has it; commands that are repeated in older folders go without it."""
 
 
-def _needs_tabular_model(experiment: Experiment, draft: Draft) -> bool:
-    return (experiment.data.kind == "table" or experiment.data.has_encoder) and draft.is_open("model.kind")
+def _needs_tabular_model(experiment: Experiment, choices: Choices) -> bool:
+    return (experiment.data.kind == "table" or experiment.data.has_encoder) and choices.is_open("model.kind")
 
 
-def _suits_adamw(experiment: Experiment, draft: Draft) -> bool:
+def _suits_adamw(experiment: Experiment, choices: Choices) -> bool:
     training = experiment.training
     if experiment.model.kind not in ("tabular", "vit", "deepseek", "pretrained"):
         return False
     if training.momentum or experiment.model.damp_gradients:  # both are for SGD
         return False
-    return draft.is_open(RATE) or "model.kind" in draft.chosen
+    return choices.is_open(RATE) or "model.kind" in choices.chosen
 
 
-def _adapts_tabular_to_sgd(experiment: Experiment, draft: Draft) -> bool:
+def _adapts_tabular_to_sgd(experiment: Experiment, choices: Choices) -> bool:
     if experiment.task.kind == "regression" and not experiment.scales_labels:  # clipped steps stay too short
         return False
     is_with_sgd = (experiment.model.kind, experiment.training.optimiser) == ("tabular", "sgd")
-    return is_with_sgd and (draft.has_chosen_tabular or draft.is_open(RATE))
+    return is_with_sgd and (choices.has_chosen_tabular or choices.is_open(RATE))
 
 
 def _adamw_rate(experiment: Experiment) -> float:
@@ -108,13 +111,13 @@ _ADAMW_RATE = Computed(
 )
 
 
-def _draws_test_set(experiment: Experiment, draft: Draft) -> bool:
-    return not (experiment.data.test or experiment.data.test_file) and draft.is_open("data.test_by")
+def _draws_test_set(experiment: Experiment, choices: Choices) -> bool:
+    return not (experiment.data.test or experiment.data.test_file) and choices.is_open("data.test_by")
 
 
-def _tests_on_groups(experiment: Experiment, draft: Draft) -> bool:
+def _tests_on_groups(experiment: Experiment, choices: Choices) -> bool:
     data = experiment.data
-    return bool(data.group) and data.partition != "groups" and _draws_test_set(experiment, draft)
+    return bool(data.group) and data.partition != "groups" and _draws_test_set(experiment, choices)
 
 
 def _can_validate(experiment: Experiment) -> bool:
@@ -138,12 +141,12 @@ RULES = (
     Rule("the task is for a language model", lambda e, _: e.has_language_model, {"model.kind": "deepseek"}),
     Rule(
         "training is private, on a built-in data set",
-        lambda e, draft: e.privacy.is_on and not e.data.is_users and draft.is_open("privacy.secret"),
+        lambda e, choices: e.privacy.is_on and not e.data.is_users and choices.is_open("privacy.secret"),
         {"privacy.secret": False, "privacy.test_scores": "coordinator"},
     ),
     Rule(
         "a table or an encoder has no model, and training is private",
-        lambda e, draft: _needs_tabular_model(e, draft) and e.privacy.is_on,
+        lambda e, choices: _needs_tabular_model(e, choices) and e.privacy.is_on,
         {"model.kind": "mlp", "model.hidden": []},
     ),
     Rule(
@@ -153,7 +156,7 @@ RULES = (
     ),
     Rule(
         "`tabular` is from this table",
-        lambda _, draft: draft.has_chosen_tabular,
+        lambda _, choices: choices.has_chosen_tabular,
         {
             "training.schedule": "cosine",
             "training.batch_size": 64,
@@ -162,8 +165,14 @@ RULES = (
     ),
     Rule(
         "`tabular` is from this table, and `training.local_steps` is not set",
-        lambda _, draft: draft.has_chosen_tabular and draft.is_open("training.local_steps"),
+        lambda _, choices: choices.has_chosen_tabular and choices.is_open("training.local_steps"),
         {"training.local_epochs": 1},
+    ),
+    Rule(
+        "`training.local_epochs` is from this table",
+        lambda _, choices: "training.local_epochs" in choices.chosen,
+        {"training.max_round_steps": MAX_ROUND_STEPS},
+        since=Release(0, 12),
     ),
     Rule(
         "the model is `tabular`, `vit`, `deepseek` or `pretrained`, without momentum, and the model or the "
@@ -174,7 +183,7 @@ RULES = (
     Rule("the optimiser is `adamw`", lambda e, _: e.training.optimiser == "adamw", {RATE: _ADAMW_RATE}),
     Rule(
         "`tabular` is from this table, and the optimiser is `adamw`",
-        lambda e, draft: draft.has_chosen_tabular and e.training.optimiser == "adamw",
+        lambda e, choices: choices.has_chosen_tabular and e.training.optimiser == "adamw",
         {"training.adamw_betas": [0.9, 0.95], "training.weight_decay": 0.1},
     ),
     Rule(
@@ -199,7 +208,7 @@ RULES = (
     ),
     Rule(
         "`data.time` is set, but no test set",
-        lambda e, draft: e.data.time and _draws_test_set(e, draft),
+        lambda e, choices: e.data.time and _draws_test_set(e, choices),
         {"data.test_by": "time"},
     ),
     Rule(
@@ -231,22 +240,23 @@ RULES = (
 """Each rule sees the choices of those before it."""
 
 
-def choose(
-    experiment: Experiment, is_unwritten: Callable[[str], bool], of_stages: Table | None = None
-) -> Table:
+def choose(choices: Choices, rules: Sequence[Rule], of_stages: Mapping[str, Setting]) -> dict[str, Setting]:
     """Return the values that suit the settings of the user, by key.
 
     Args:
-        experiment: The experiment with only the user's settings, which may conflict until these are added.
-        is_unwritten: Returns whether the user has left a setting open.
+        choices: The experiment with only the user's settings, which may conflict until these are added.
+        rules: The rules that apply.
         of_stages: The choices for the settings that all stages of the file share. A stage keeps their model
             and their split, or it could not load its first model, or would test on rows that this has seen.
     """
-    draft = Draft(experiment, is_unwritten)
     for lead, other in (("model.kind", "model.hidden"), ("data.test_by", "data.min_groups")):
-        if of_stages and lead in of_stages and is_unwritten(lead):
-            draft.take({key: of_stages[key] for key in (lead, other) if key in of_stages})
-    for rule in RULES:
-        if rule.holds(draft.experiment, draft):
-            draft.take(rule.settings)
-    return {key: value for key, value in draft.chosen.items() if not inactive(draft.experiment, key)}
+        if lead in of_stages and choices.is_unwritten(lead):
+            shared = {key: of_stages[key].value for key in (lead, other) if key in of_stages}
+            choices.take(shared, of_stages[lead].origin.place)
+    for rule in rules:
+        if rule.holds(choices.experiment, choices):
+            choices.take(
+                rule.settings,
+                f"default, since {rule.when}".replace("`", "").replace("is from this table", "is a default"),
+            )
+    return choices.chosen

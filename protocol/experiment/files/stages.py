@@ -1,23 +1,30 @@
 """Stages of an experiment file: runs in turn. Each has a `[[stage]]` table over the common settings."""
 
 from collections.abc import Mapping, Sequence
+from os.path import normpath
 from pathlib import Path
 
-from protocol.errors import BadInput, nearest
+from pydantic import TypeAdapter
+
+from protocol.errors import BadInput
 from protocol.experiment.files.custom_options import Table
-from protocol.experiment.files.toml_text import dotted_items, parse_value
+from protocol.experiment.files.toml_text import key_of
+from protocol.host.storage.files import read_stored
 from protocol.host.storage.run_files import EXPERIMENT
 
 KEY = "stage"
+EARLIER = "earlier-stages.json"
+"""In a study, a point is the run of its last stage. This file in it names the folders of the others."""
+_FOLDERS = TypeAdapter(dict[str, str])
 
 
 def split_stage(overrides: Sequence[str]) -> tuple[str, list[str]]:
     """Return the stage that `--set stage=NAME` chooses, empty for none, and the other overrides."""
-    named = [one.partition("=")[2].strip(" \"'") for one in overrides if one.partition("=")[0].strip() == KEY]
-    return (named or [""])[-1], [one for one in overrides if one.partition("=")[0].strip() != KEY]
+    named = [one.partition("=")[2].strip(" \"'") for one in overrides if key_of(one) == KEY]
+    return (named or [""])[-1], [one for one in overrides if key_of(one) != KEY]
 
 
-def stages_of(table: Table, source: str) -> dict[str, Table]:
+def stages_of(table: Mapping[str, object], source: str) -> dict[str, Table]:
     """Return the settings of each stage by its name; empty if the file has no stages.
 
     Raises BadInput that begins with source.
@@ -30,32 +37,6 @@ def stages_of(table: Table, source: str) -> dict[str, Table]:
     return stages
 
 
-def with_stage(table: Table, name: str, source: str) -> Table:
-    """Return the settings of a stage: its own ones over the common ones, key by key; raises BadInput."""
-    stages = stages_of(table, source)
-    common = {key: value for key, value in table.items() if key != KEY}
-    if name in stages:
-        if isinstance(listed := common.get("recipe"), list):  # what a stage sets is the user's choice
-            own = dict(dotted_items(stages[name]))
-            common["recipe"] = [one for one in listed if not _is_set_by(own, str(one))]
-        validation = common.get("validation", {})
-        if isinstance(validation, dict) and name != list(stages)[-1]:  # later stages need unseen test rows
-            common["validation"] = validation | {"final_rounds": 0}
-        return _merged(common, stages[name]) | {"name": f"{common.get('name', 'run')}-{name}"}
-    if not stages and name:
-        raise BadInput(f"{source}: stage = {name}: the file has no [[stage]]")
-    if name:
-        raise BadInput(f"{source}: stage = {name}: unknown stage; {nearest(name, stages)}")
-    if stages:
-        raise BadInput(f"{source}: has stages; choose one by --set stage=NAME: {', '.join(stages)}")
-    return common
-
-
-def _is_set_by(settings: Mapping[str, object], entry: str) -> bool:
-    key, _, text = entry.partition("=")
-    return settings.get(key) == parse_value(text)
-
-
 def stage_folders(folder: Path) -> dict[str, Path]:
     """Return the run folder of each stage by its name, in order; empty if the folder has no stages."""
     found: list[tuple[int, str, Path]] = []
@@ -66,17 +47,12 @@ def stage_folders(folder: Path) -> dict[str, Path]:
     return {name: place for _, name, place in sorted(found)}
 
 
+def earlier_stages(point: Path) -> dict[str, Path]:
+    """Return the run folders of the stages before a point of a study, by name; raises BadInput."""
+    names = read_stored(point / EARLIER, _FOLDERS.validate_json, "delete it, and repeat the study") or {}
+    return {name: Path(normpath(point.resolve() / folder)) for name, folder in names.items()}
+
+
 def last_stage(folder: Path) -> Path:
     """Return the run that a folder stands for: with stages, the last one, else the folder itself."""
     return next(reversed(stage_folders(folder).values()), folder)
-
-
-def _merged(common: Table, own: Table) -> Table:
-    """Return a table in which values of `own` replace those of `common`, in nested tables, too."""
-    merged = dict(common)
-    for key, value in own.items():
-        before = merged.get(key)
-        merged[key] = (
-            _merged(before, value) if isinstance(before, dict) and isinstance(value, dict) else value
-        )
-    return merged

@@ -488,6 +488,9 @@ class Training(Section):
     local_epochs: Annotated[int, Field(ge=0, le=10_000)] = 0
     """Number of passes over a device's samples per round, instead of `local_steps`. The last batch of a pass
     may be incomplete. 0 uses `local_steps`."""
+    max_round_steps: Annotated[int, Field(ge=0, le=1_000_000), When("local_epochs != 0")] = 0
+    """Most local steps that `local_epochs` may take in a round. A device with more samples continues its pass
+    in the next round. 0 sets no limit."""
     local_wall_s: Annotated[float, Field(gt=0), When("local_epochs != 0 or local_steps != 0|1")] = inf
     """Wall-clock time after which a device ends the local steps of a round, if it has not taken them all [s].
     Slow devices then take fewer steps instead of making the others wait. Such a run depends on the speed of
@@ -609,4 +612,13 @@ class Training(Section):
 
     def steps_per_round(self, num_samples: int) -> int:
         """Return the local steps per round of a device with so many samples; 1 if it chooses them."""
-        return self.local_epochs * -(-num_samples // self.batch_size) or self.nominal_local_steps
+        steps = self.local_epochs * self.steps_per_epoch(num_samples)
+        return min(steps, self.max_round_steps or steps) or self.nominal_local_steps
+
+    def steps_per_epoch(self, num_samples: int) -> int:
+        """Return the steps of one pass over so many samples, whose last batch may be incomplete."""
+        return -(-num_samples // self.batch_size)
+
+    def epochs_per_round(self, num_samples: int) -> float:
+        """Return the passes over so many samples that a round with `local_epochs` makes."""
+        return self.steps_per_round(num_samples) / max(self.steps_per_epoch(num_samples), 1)

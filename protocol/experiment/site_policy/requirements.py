@@ -16,7 +16,7 @@ from protocol.experiment.base.section import is_table_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.fields import fields_in
 from protocol.experiment.files.inactive import defaults
-from protocol.experiment.files.overrides import FILE_KEYS
+from protocol.experiment.files.paths import FILE_KEYS
 from protocol.experiment.files.toml_text import dotted_items
 
 

@@ -5,6 +5,8 @@ from pathlib import Path
 
 EXPERIMENT = "experiment.toml"
 SWEEP_RECORD = "sweep.json"
+STAGES = "stages"
+TUNING = "tuning"
 POINTS = "points"
 """The folder of the runs of a sweep."""
 PARTIAL = "partial"

@@ -25,6 +25,7 @@ from node.control.site_files import open_run_files
 from node.host.process_info import SHARED_PROCESS
 from node.records.checkpoints import Checkpoints
 from node.records.outputs import save_parameters
+from node.site.terms import Terms
 from node.workloads.trained import build_model
 from protocol.data.labels import LabelCode
 from protocol.data.schema import SampleForm, Schema
@@ -112,7 +113,7 @@ def write(files, name, content, **options):
 
 @pytest.mark.parametrize("is_site", [False, True])
 def test_generated_samples_stay_at_a_site(exchange, files, is_site):
-    exchange.control.gate.has_default_terms = is_site
+    exchange.control.gate.terms = Terms(keeps_samples=is_site)
     write(files, "sample.txt", b"a quoted row")
     assert (exchange.folder / "sample.txt").exists() != is_site
 

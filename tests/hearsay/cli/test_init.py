@@ -14,9 +14,9 @@ from hearsay.scaffold.examples import SCRIPTS, STUDIES, examples
 from node.commands.describe import describe
 from node.workloads.encoders.advice import advise
 from protocol.experiment.base.site_files import of_device
-from protocol.experiment.files.recipe import chosen_settings
+from protocol.experiment.files.request import Request
 from protocol.experiment.files.toml_file import files_read, load, load_stages
-from protocol.experiment.files.toml_text import TomlText
+from protocol.experiment.files.toml_text import Document, TomlText
 from tests.support.cli import invoke
 
 
@@ -38,7 +38,7 @@ def test_example_is_whole(name, tmp_path):
     table, example = (tomllib.loads(one.read_text()) for one in (file, examples()[name]))
     if "evaluate" not in example.get("training", {}) and "evaluate" in table.get("training", {}):
         example.setdefault("training", {})["evaluate"] = "mean"
-    assert len(chosen_settings(table, name)) == len(table.pop("recipe", []))
+    assert len(Request.read(Document(table), ()).recipe) == len(table.pop("recipe", []))
     assert table == example
     read = {of_device(one, n) for one in files_read(written[0]).values() for n in range(written[0].devices)}
     assert set(map(str, tmp_path.iterdir())) == {str(file), *read}

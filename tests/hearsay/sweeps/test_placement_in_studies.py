@@ -11,7 +11,6 @@ from coordinator.launch.resources.placement import place, place_in_share, place_
 from coordinator.launch.resources.workers import cores_for_study, in_workers, why_own_processes
 from coordinator.launch.trials import Trials
 from hearsay.settings import source
-from hearsay.sweeps.points.request import Request
 from protocol.experiment.files.toml_file import load
 from tests.coordinator.launch.test_placement import gpu, run_of, surveyed
 from tests.support.runs import parameters
@@ -86,9 +85,9 @@ def test_settings_that_need_processes(settings, reason):
     ],
 )
 def test_a_default_that_is_written_is_a_choice(in_file, overrides, swept, is_open):
-    assert Request(source(in_file), overrides, swept).leaves_placement_open is is_open
+    assert load(source(in_file), overrides, swept).origins.leaves_placement_open is is_open
     loaded = hearsay.load_experiment(in_file)
-    assert Request(source(loaded), overrides, swept).leaves_placement_open is is_open
+    assert load(source(loaded), overrides, swept).origins.leaves_placement_open is is_open
     assert loaded == load(source(in_file))
 
 

@@ -91,7 +91,7 @@ def test_bad_candidates(small, axes, tuned, overrides, message):
 def test_seed_that_is_no_axis(small):
     grid = lay_out_sweep(small, ["seed=7"], parse_axes(["rounds=1"]), parse_axes([f"{RATE}=0.1,1"]))
     small.write_text("half edi")  # while the tuning runs
-    assert grid.points[0].request.leaves_placement_open
+    assert grid.points[0].experiment.origins.leaves_placement_open
     assert [point.experiment.seed for point in grid.points] == [7]
     assert [point.experiment.seed for point in grid.tuning.points] == 2 * list(tuning_seeds([7]))
 
@@ -206,7 +206,7 @@ def test_parts_equal_the_whole(tuned, shell, tmp_path):
     assert [name for name in run_ids(out) if name.startswith("points")] == ["points/graph.kind=ring,seed=2"]
     assert sweep("--part=3/3").startswith("part 3/3: 0 of 0 runs")
     written = {file.name for file in (*out.iterdir(), *(out / "tuning").iterdir())}
-    assert written == {"points", "tuning", ".tuned-on"}
+    assert written == {"points", "tuning", ".study.json"}
     before = run_ids(out)
     for options, message in [
         (SWEEP[:2], "contains a tuned sweep"),

@@ -8,7 +8,7 @@ from coordinator.network.network import lay_out
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from hearsay.planning.server import plan_server
 from protocol.errors import BadInput
-from protocol.experiment.files.resolve import Origins, resolve
+from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.participation import chosen, clusters_of
 from protocol.link.channel import frame_layout
 from protocol.wire.frame import unpack
@@ -192,4 +192,4 @@ def test_edge_servers_wait_again_for_a_further_server_that_stalls(monkeypatch):
 def test_refusals(sections, message):
     aggregation = {"kind": "server", "clusters": 3} | sections.get("aggregation", {})
     with pytest.raises(BadInput, match=message):
-        lay_out(resolve({"devices": 8} | sections | {"aggregation": aggregation}, Origins(), source="f"))
+        lay_out(with_overrides({"devices": 8} | sections | {"aggregation": aggregation}, (), source="f"))

@@ -6,8 +6,7 @@ import torch
 from torch import nn
 
 from hearsay import join
-from protocol.experiment.files.methods import apply_method_
-from protocol.experiment.files.resolve import parse
+from protocol.experiment.files.overrides import with_overrides
 from tests.support.rehearsal import rehearse
 from tests.support.scripts import all_warnings, train
 from tests.support.step_clock import StepClock
@@ -29,8 +28,7 @@ def clock(monkeypatch):
 def timed(settings):
     training = {"loop": "script", "local_steps": 12, "local_wall_s": 12.0}
     table = {"devices": 3, "training": training, "radio": {"kind": "ideal"}} | settings
-    apply_method_(table, None, "")
-    return parse(table, source="")
+    return with_overrides(table, (), source="")
 
 
 def loop(clock, device, *, states=None, resumes=False):

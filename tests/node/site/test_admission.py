@@ -134,7 +134,7 @@ def test_a_stored_run_keeps_its_terms_but_lends_them_to_no_other(tmp_path, relea
         gate.admit(
             welcome_to(experiment, run_id), with_parts_in(experiment, home), folder, has_coordinator=True
         )
-        return gate.has_default_terms
+        return gate.terms.refuses_unsafe_settings
 
     assert [has_default_terms(stored, run_id) for _ in range(2)] == [False, False]
     assert has_default_terms(stored, "another")
@@ -160,4 +160,4 @@ def test_a_stored_run_still_reads_its_file_outside_the_working_folder_after_a_mo
     gate.admit(
         welcome_to(moved, read_site(folder).run_id), with_parts_in(moved, home), folder, has_coordinator=True
     )
-    assert not gate.has_default_terms
+    assert not gate.terms.refuses_unsafe_settings

@@ -4,7 +4,7 @@ import pytest
 
 from coordinator.network.network import lay_out
 from protocol.errors import BadInput
-from protocol.experiment.files.resolve import Origins, resolve
+from protocol.experiment.files.overrides import with_overrides
 
 SERVER, TREE = {"kind": "server"}, {"kind": "tree"}
 DILOCO = TREE | {"correction": "outer", "outer_nesterov": True, "outer_momentum": 0.9}
@@ -12,7 +12,7 @@ DILOCO = TREE | {"correction": "outer", "outer_nesterov": True, "outer_momentum"
 
 def load(codec, aggregation, **sections):
     table = {"devices": 4, "codec": {"kind": codec}, "aggregation": aggregation} | sections
-    return resolve(table, Origins(), source="f")
+    return with_overrides(table, (), source="f")
 
 
 @pytest.mark.parametrize(

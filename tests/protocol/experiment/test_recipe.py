@@ -2,7 +2,6 @@
 
 import tomllib
 from copy import deepcopy
-from pathlib import Path
 
 import numpy as np
 import pandas as pd
@@ -20,14 +19,13 @@ from hearsay.sweeps.points.grid import lay_out_grid
 from node.commands.describe import describe
 from node.workloads.encoders.advice import advise
 from protocol.errors import BadInput
-from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.descriptions import choices
 from protocol.experiment.files.inactive import defaults, flat, inactive
 from protocol.experiment.files.overrides import with_overrides
-from protocol.experiment.files.recipe import Recipe, chosen_settings, entries, put_
-from protocol.experiment.files.resolve import InvalidSettings, settings_in
+from protocol.experiment.files.recipe import entries, put_
+from protocol.experiment.files.request import Request
 from protocol.experiment.files.toml_file import dump, is_same
-from protocol.experiment.files.toml_text import TomlText
+from protocol.experiment.files.toml_text import Document, TomlText
 from protocol.experiment.horizon import prevents_extension
 from protocol.stored.formats.settings import was_default
 
@@ -91,7 +89,7 @@ def single_settings():
 @pytest.mark.parametrize("share", [0.05, pytest.param(1, marks=pytest.mark.release)])
 def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_file, share):
     plain = deepcopy(written[kind])
-    chosen = chosen_settings(plain, kind)
+    chosen = Request.read(Document(plain), ()).recipe
     for key in ["recipe", *chosen]:
         put_(plain, key, None)
     if plain["data"]["kind"] == "table":
@@ -133,6 +131,14 @@ def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_fil
             {"radio.kind": "digital", "device.compute": "wall"},
             {"runtime.clock": "paced", "device.cycles_per_sample": "auto"},
         ),
+        (
+            "many sites",
+            {"budget.joules": 5},
+            NO_VALIDATION
+            | {"aggregation.final_average": False, "validation.verdict": False, "radio.kind": "digital"}
+            | {"runtime.clock": "virtual", "device.cycles_per_sample": "auto"},
+        ),
+        ("classes", {"aggregation.overlap_steps": 4}, {"training.local_steps": 5}),
         ("classes", {"graph.sleep_share": 0.2}, NO_VALIDATION),
         ("classes", {"budget.joules": 5}, NO_VALIDATION | {"aggregation.final_average": False}),
         (
@@ -235,46 +241,6 @@ def test_sgd_is_slow_and_unclipped_for_labels_that_cannot_be_scaled(written, tmp
     (tmp_path / "net.py").write_text("def build(): ...")
     training = build(written["numbers"], setting | {"training.momentum": 0.9}, folder=tmp_path).training
     assert (training.learning_rate, training.clip_norm) == (0.003, np.inf)
-
-
-A, B, C, PART = "rounds", "training.batch_size", "training.local_steps", "model.kind"
-
-
-@pytest.mark.parametrize(
-    ("check", "displaced"),
-    [
-        pytest.param(lambda has: [PART in has and C in has], {C}, id="a setting rather than a part"),
-        pytest.param(
-            lambda has: [A in has and B in has, B in has, B not in has and C in has],
-            {B, C},
-            id="a needless step is undone",
-        ),
-        pytest.param(
-            lambda has: [True, True, A in has] if B in has else None,
-            {A},
-            id="an error that hides the others is no progress",
-        ),
-    ],
-)
-def test_the_search_displaces_as_little_as_possible(check, displaced):
-    """`check` takes the remaining keys, and says which rules are broken; None if checking ends early."""
-    chosen = {A: 7, B: 7, C: 7, PART: "cnn"}
-    table = {"recipe": entries(chosen)}
-    for key, value in chosen.items():
-        put_(table, key, value)
-
-    def build_by_rules(table):
-        broken = check(dict(settings_in(table)))
-        if broken is None:
-            raise BadInput("cut short")
-        if any(broken):
-            error = InvalidSettings("file")
-            error.errors = [f"rule {rule}" for rule, is_so in enumerate(broken) if is_so]
-            raise error
-        return Experiment()
-
-    fitted = Recipe.read(table, {}, "file", defaults()).give_way(build_by_rules, Path())
-    assert chosen.keys() - fitted.chosen.keys() == displaced
 
 
 def test_a_replaced_word_is_the_choice_of_the_user(written):

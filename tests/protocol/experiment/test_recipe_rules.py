@@ -13,7 +13,7 @@ from node.workloads.data.recipe_split import for_earlier_model
 from protocol.experiment.files.inactive import flat
 from protocol.experiment.files.recipe_rules import RULES
 from protocol.experiment.files.toml_file import dump, load, load_stages
-from protocol.experiment.files.toml_text import TomlText
+from protocol.experiment.files.toml_text import Document, TomlText
 from protocol.host.notes import note
 from protocol.stored.formats.settings import Release
 
@@ -115,7 +115,7 @@ def test_written_value_that_diverges_is_still_refused():
 
 
 def test_folder_of_an_earlier_release_gets_no_choices():
-    earlier = load(TomlText('training.optimiser = "adamw"', release=Release(0, 10)))
+    earlier = load(Document({"training": {"optimiser": "adamw"}}, begun_by=Release(0, 10)))
     assert (earlier.training.learning_rate, earlier.recipe) == (0.1, ())
 
 

@@ -15,7 +15,8 @@ from protocol.experiment.checks import conflicts, traits
 from protocol.experiment.checks.traits import PARTS, Part
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import ALSO_ACTIVE, NEEDS
-from protocol.experiment.files.resolve import Origins, parse, resolve
+from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.files.resolve import parse
 from protocol.experiment.sections.attacks import Attack
 from protocol.experiment.sections.faults import Fault
 from tests.support.rehearsal import rehearse
@@ -96,7 +97,7 @@ def test_unicast_is_implied_whatever_the_wording_of_the_refusal(monkeypatch):
 
     monkeypatch.setattr(conflicts, "find_unmet_needs", reworded)
     table = {"codec": {"kind": "rotated"}, "graph": {"kind": "in_range"}}
-    assert resolve(table, Origins(), source="f").radio.cast == "unicast"
+    assert with_overrides(table, (), source="f").radio.cast == "unicast"
 
 
 @pytest.mark.parametrize(
@@ -153,6 +154,6 @@ def test_combination_without_a_proof_warns_and_reaches_the_minimum(aggregation, 
 
 def test_staleness_alone_is_enough():
     table = {"aggregation": {"staleness_rounds": 2}}
-    assert not resolve(table, Origins(), source="f").radio.symmetric
+    assert not with_overrides(table, (), source="f").radio.symmetric
     with pytest.raises(BadInput, match=r"radio\.symmetric = true"):
-        resolve(table | {"radio": {"symmetric": True}}, Origins(), source="f")
+        with_overrides(table | {"radio": {"symmetric": True}}, (), source="f")

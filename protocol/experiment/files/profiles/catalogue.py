@@ -9,13 +9,15 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from protocol.errors import BadInput, nearest
 from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.base.origins import Origin, Rank, Setting
 from protocol.experiment.base.section import is_table_file
-from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.inactive import flat, nested
-from protocol.experiment.files.resolve import Origins, names_key, resolve, settings_in
+from protocol.experiment.files.draft import Draft
+from protocol.experiment.files.fields import names_key, settings_in
+from protocol.experiment.files.inactive import defaults, flat
+from protocol.experiment.files.stack import PROFILE, Stack
 from protocol.experiment.files.toml_text import read_toml
 
-KEY = "radio.profile"
+KEY = PROFILE
 FAMILIES = ("ieee802154", "ble", "wifi", "lora")
 PAPER = "paper"
 """The profile that is no real radio, and leaves the band to the experiment."""
@@ -139,10 +141,10 @@ def _own(file: Path) -> Profile:
     # Figures that every profile has, such as the carrier, serve only some experiments. Other keys must have
     # an effect by themselves, and bring along the settings that they imply.
     usual_keys = {key for one in built_in().values() for key in one.settings if not names_key(DEFINING, key)}
-    offered = [key for key in profile.settings if key not in own or key in usual_keys]
-    checked = flat(resolve(nested(profile.settings), Origins(offered=offered), source=where))  # type: ignore[arg-type]
-    usual = flat(Experiment())
-    implied = {key: value for key, value in checked.items() if value != usual[key]}
+    offered = {key for key in profile.settings if key not in own or key in usual_keys}
+    settings = {key: Setting(value, Origin(Rank.FILE, "")) for key, value in profile.settings.items()}
+    checked = flat(Draft.validate(Stack(settings, optional=offered), where).finish())
+    implied = {key: value for key, value in checked.items() if value != defaults()[key]}
     return profile._replace(settings=implied | dict(profile.settings), own_keys=tuple(own))
 
 

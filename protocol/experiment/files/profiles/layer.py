@@ -4,25 +4,20 @@ The experiment keeps the values and not the name, so a run folder depends on no 
 """
 
 from collections.abc import Iterator, Sequence
-from copy import deepcopy
 from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
 from protocol.components.loader import read_keywords
 from protocol.errors import BadInput
+from protocol.experiment.base.origins import Origin, Rank, Setting
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.custom_options import Table, Value, named_parts
-from protocol.experiment.files.inactive import (
-    implied_by,
-    inactive,
-    is_default,
-    is_spelled_out,
-    nested,
-    value_of,
-)
+from protocol.experiment.files.custom_options import components_in, named_parts
+from protocol.experiment.files.fields import names_key
+from protocol.experiment.files.inactive import implied_by, inactive, is_default, value_of
 from protocol.experiment.files.profiles.catalogue import DEFINING, KEY, Profile, built_in, find_profile
-from protocol.experiment.files.resolve import InvalidSettings, Origins, names_key, settings_in
+from protocol.experiment.files.stack import Stack, rank_of_values
+from protocol.experiment.files.toml_text import Document
 
 _DOUBTFUL = ("second-hand", "unverified")
 _BAND = ("radio.carrier_hz", "radio.reference_loss_db")
@@ -30,64 +25,57 @@ _BAND = ("radio.carrier_hz", "radio.reference_loss_db")
 _RATE = ("radio.modulation", "radio.rate", "radio.spectral_efficiency")
 
 
-class Layered(NamedTuple):
-    """A table with the settings of a profile, and what a user should know of them."""
+class Expanded(NamedTuple):
+    """A profile whose settings have been laid under those of a request."""
 
-    table: Table
-    offered: Sequence[str] = ()
-    """Keys whose values are those of the profile."""
-    replaced: Sequence[str] = ()
-    """Settings of the file that have given way."""
-    note: str = ""
-    chosen: Sequence[str] = ()
-    """Keys that the user has written: in the experiment, or in a profile file."""
-    is_idealised: bool = False
+    name: Setting
+    profile: Profile
+    offered: Sequence[str]
+    """The keys whose values are those of the profile."""
+    written: Sequence[str]
+    """The keys that the request sets itself."""
+    note: str
 
     def warnings(self, experiment: Experiment) -> Iterator[str]:
         """Yield a warning if a user's profile sets its band only by the key that the path loss ignores."""
+        chosen = (*self.written, *self.profile.own_keys)
         for key, read in (_BAND, _BAND[::-1]):
-            is_alone = key in self.offered and key in self.chosen and read not in self.chosen
+            is_alone = key in self.offered and key in chosen and read not in chosen
             if is_alone and inactive(experiment, key) and not inactive(experiment, read):
                 yield (
                     f"{KEY}: its {key} has no effect with radio.path_loss = {experiment.radio.path_loss}, "
                     f"which reads {read} (now {value_of(experiment, read):g}); set that in the profile, too"
                 )
 
-    def origins(self, overridden: Sequence[str], swept: Sequence[str], named: Sequence[str]) -> Origins:
-        """Return the origins of its keys; those of the profile count for as much as its name."""
-        if names_key(swept, KEY):
-            swept = [*swept, *self.offered]
-        elif names_key(overridden, KEY):
-            named = [*named, *self.offered]
-        return Origins(overridden, swept, named, self.offered)
+    def require_digital(self, experiment: Experiment, source: str) -> None:
+        """Raise BadInput if the radio is analog, unless the profile has only the assumptions of papers."""
+        if experiment.radio.kind == "analog" and not self.profile.is_idealised:
+            raise BadInput(
+                f"{source}: {KEY} = {self.name.value}: is a digital radio, but radio.kind = analog; keep one"
+            )
 
 
-def take_name_(table: Table, folder: Path) -> "Value | None":
-    """Remove the name of the profile from nested tables and return it, unless it is a component's option."""
-    radio = table.get("radio")
-    if not isinstance(radio, dict) or "profile" not in radio:
+def take_name_(stack: Stack, folder: Path) -> Setting | None:
+    """Remove the name of the profile from the settings and return it, unless it is a component's option."""
+    if KEY not in stack.settings:
         return None
-    parts = named_parts(table).get("radio", {}).values()
-    return None if any("profile" in read_keywords(part, folder) for part in parts) else radio.pop("profile")
+    parts = named_parts(components_in(stack.values).get("radio", {})).values()
+    return (
+        None if any("profile" in read_keywords(part, folder) for part in parts) else stack.settings.pop(KEY)
+    )
 
 
-def put_name_(table: Table, name: Value) -> None:
-    """Write the name of a profile into nested tables, first in its section."""
-    radio = table.get("radio", {})
-    if isinstance(radio, dict):
-        table["radio"] = {"profile": name, **radio}
+def expand_profile_(
+    stack: Stack, name: Setting, document: Document, source: str, *, is_new: bool
+) -> Expanded:
+    """Add the settings of a profile for the keys that the request leaves open; raises BadInput.
 
-
-def with_profile(
-    table: Table, name: Value, overridden: Sequence[str], *, is_new: bool, folder: Path, source: str
-) -> Layered:
-    """Return a table with the settings of a profile for the keys that it leaves open; raises BadInput.
-
-    is_new: an override has chosen the profile in place of the file's radio, whose description gives way.
-    overridden: keys and sections of overrides, which always hold.
+    is_new: a higher layer has chosen the profile in place of the file's radio, whose description gives way.
     """
-    profile = find_profile(name, (Path(), folder) if names_key(overridden, KEY) else (folder,), source)
-    written, replaced = dict(settings_in(deepcopy(table))), list[str]()
+    stack.names[KEY] = name
+    rank, written = rank_of_values(name), stack.values
+    folders = (Path(), document.parent) if rank is Rank.NAME else (document.parent,)
+    profile = find_profile(name.value, folders, source)
     has_shannon_rate = profile.settings.get("radio.modulation") == "shannon"
     if profile.is_idealised and has_shannon_rate and not _has_capacity(written):
         others = {key: value for key, value in profile.settings.items() if key not in _RATE}
@@ -95,40 +83,26 @@ def with_profile(
     elif profile.is_idealised and has_shannon_rate and _reserves_analog_downlink(written):
         others = {key: value for key, value in profile.settings.items() if key != "radio.spectral_efficiency"}
         profile = profile._replace(settings=others)
-    for key in _of_former_radio(written, profile) if is_new else ():
-        if not names_key(overridden, key):
-            before = written.pop(key)
-            if before != profile.settings.get(key, before):
-                replaced.append(f"{key} = {before}")
+    for key in _of_former_radio(written, profile, document) if is_new else ():
+        if stack.is_below(key, rank):
+            stack.drop(key, {KEY: name.value})
+            if written.pop(key) == profile.settings.get(key):
+                stack.dropped.pop(key, None)
     # A value in place of a section is refused later.
-    offered = {key: value for key, value in profile.settings.items() if not names_key(list(written), key)}
+    offered = [key for key in profile.settings if not names_key(written, key)]
+    origin = Origin(Rank.SWEPT if name.rank is Rank.SWEPT else rank, "", by=KEY)
+    stack.settings |= {key: Setting(profile.settings[key], origin) for key in offered}
+    stack.optional |= set(offered)
     kept = [
         f"{key} = {written[key]}" for key, its in profile.settings.items() if written.get(key, its) != its
     ]
-    parts = [f"{KEY} = {name}: {profile.title}"]
+    parts = [f"{KEY} = {name.value}: {profile.title}"]
     for words, some in (
         ("overridden by", kept),
-        ("it replaces", replaced),
-        *((f"{status}:", _with_status(profile, list(offered), status)) for status in _DOUBTFUL),
+        *((f"{status}:", _with_status(profile, offered, status)) for status in _DOUBTFUL),
     ):
         parts += [f"{words} {', '.join(some)}"] if some else []
-    chosen = [*written, *profile.own_keys]
-    layers: Table = nested(written | offered)  # type: ignore[assignment]
-    return Layered(layers, list(offered), replaced, "; ".join(parts), chosen, profile.is_idealised)
-
-
-def check_effect(
-    experiment: Experiment, name: Value, overridden: Sequence[str], source: str, *, is_idealised: bool
-) -> None:
-    """Raise BadInput if there is no fitting radio for a profile, unless an override has switched it off."""
-    if experiment.radio.kind == "analog" and not is_idealised:
-        raise BadInput(f"{source}: {KEY} = {name}: is a digital radio, but radio.kind = analog; keep one")
-    found = inactive(experiment, KEY)
-    if found and (names_key(overridden, KEY) or not names_key(overridden, *found.causes)):
-        invalid = InvalidSettings(f"{source}: {found.text}")
-        invalid.errors = [found.text]
-        invalid.unused = [KEY]
-        raise invalid
+    return Expanded(name, profile, offered, list(written), "; ".join(parts))
 
 
 def _has_capacity(written: dict[str, object]) -> bool:
@@ -165,7 +139,7 @@ def _with_status(profile: Profile, keys: Sequence[str], status: str) -> list[str
     return [key for key in keys if (found := profile.source_of(key)) and found.status == status]
 
 
-def _of_former_radio(written: dict[str, object], profile: Profile) -> list[str]:
+def _of_former_radio(written: dict[str, object], profile: Profile, document: Document) -> list[str]:
     """Return the keys of a file that give way to a new profile.
 
     The file of a run folder spells out all defaults, and all values of its profile; they tune nothing.
@@ -180,5 +154,5 @@ def _of_former_radio(written: dict[str, object], profile: Profile) -> list[str]:
         key
         for key, value in written.items()
         if names_key(defining, key)
-        or (is_spelled_out(written) and key in of_profiles and (had_profile or is_default(key, value)))
+        or (document.is_spelled_out and key in of_profiles and (had_profile or is_default(key, value)))
     ]

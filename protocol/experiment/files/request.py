@@ -1,0 +1,146 @@
+"""A request is an experiment file with overrides. This module divides it into layers."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from protocol.errors import BadInput, nearest
+from protocol.experiment.base.origins import Origin, Rank, Setting
+from protocol.experiment.files import stages, variants
+from protocol.experiment.files.fields import settings_in
+from protocol.experiment.files.inactive import defaults, is_equal
+from protocol.experiment.files.recipe_parts import WORDS
+from protocol.experiment.files.stack import METHOD
+from protocol.experiment.files.toml_text import Document, key_of, parse_override, parse_value
+from protocol.stored.formats.settings import Release
+
+type Layer = dict[str, Setting]
+
+RECIPE = "recipe"
+FIRST_WITH_LAYERS = Release(0, 12)
+"""In the folders of earlier releases, a stage is a part of the file, and an override may drop any setting."""
+
+
+class Request(NamedTuple):
+    """The layers of one run, from the lowest to the highest."""
+
+    document: Document
+    layers: list[Layer]
+    source: str
+    """The beginning of its error messages."""
+    listed: Sequence[str]
+    """The entries of the recipe, including those whose settings the user has changed."""
+    stage: str = ""
+
+    @classmethod
+    def read(
+        cls, document: Document, overrides: Sequence[str], swept: Sequence[str] = (), source: str = ""
+    ) -> "Request":
+        """Return the layers of a file with `KEY=VALUE` overrides and swept values; raises BadInput."""
+        stage, overrides = stages.split_stage(overrides)
+        variant = variants.chosen_variant(document, [*overrides, *swept])
+        source = source or (f"{document} with --set" if overrides or swept else str(document))
+        source += f": stage {stage}" if stage else ""
+        if variant and variants.KEY not in map(key_of, swept):  # a sweep names the values of its axes itself
+            source += f": variant {variant.name}"
+
+        common = {key: one for key, one in document.table.items() if key not in (stages.KEY, variants.TABLE)}
+        written = dict(settings_in(common))
+        upper = [
+            _stage_layer(document, variant, stage, written),
+            _layer(variant.settings.items(), _variant_origin(variant)) if variant else {},
+            _layer(map(parse_override, overrides), Origin(Rank.OVERRIDE, "override")),
+            _layer(map(parse_override, swept), Origin(Rank.SWEPT, "axis of the sweep")),
+        ]
+        upper = sorted(filter(None, upper), key=lambda layer: next(iter(layer.values())).rank)
+        listed = written.pop(RECIPE, [])
+        for layer in upper:
+            layer.pop(variants.KEY, None)
+            listed = layer.pop(RECIPE).value if RECIPE in layer else listed
+        if not isinstance(listed, list) or not all(isinstance(one, str) and "=" in one for one in listed):
+            raise BadInput(
+                f'{source}: {RECIPE}: expected a list of settings, as in ["training.schedule=cosine"]'
+            )
+        return cls(document, [_file_layer(document, written, listed, source), *upper], source, listed, stage)
+
+    @property
+    def recipe(self) -> dict[str, object]:
+        """The settings that still have the value which the recipe lists."""
+        return {key: one.value for key, one in self.layers[0].items() if one.rank is Rank.RECIPE}
+
+    def without_stage(self) -> "Request":
+        """Return the request for the settings that all stages share."""
+        name = f"{stages.KEY} {self.stage}"
+        return self._replace(
+            layers=[{k: s for k, s in one.items() if s.origin.place != name} for one in self.layers]
+        )
+
+
+def stage_names(document: Document, overrides: Sequence[str]) -> list[str]:
+    """Return the stages that overrides run; none if there are none, or if the overrides choose one."""
+    if stages.split_stage(overrides)[0]:
+        return []
+    return list(_stages(document, variants.chosen_variant(document, overrides)))
+
+
+def _stages(document: Document, variant: variants.Variant | None) -> Mapping[str, Mapping[str, object]]:
+    if variant and variant.stages is not None:
+        return variant.stages
+    return stages.stages_of(document.table, str(document))
+
+
+def _layer(settings: Iterable[tuple[str, object]], origin: Origin) -> Layer:
+    layer: Layer = {}
+    for key, value in settings:
+        layer.pop(key, None)  # the order decides between a section and its keys
+        layer[key] = Setting(value, origin)
+    return layer
+
+
+def _variant_origin(variant: variants.Variant) -> Origin:
+    return Origin(Rank.VARIANT, f"{variants.KEY} {variant.name}", f"{variants.TABLE}.{variant.name}.")
+
+
+def _file_layer(
+    document: Document, written: Mapping[str, object], listed: Sequence[str], source: str
+) -> Layer:
+    """Return the settings of the file. Those of its recipe, and spelled-out defaults, have lower ranks."""
+    layer = _layer(written.items(), Origin(Rank.FILE, "", ""))
+    if document.is_spelled_out:
+        usual, stored = defaults(document.release), Origin(Rank.STORED, "stored default", "")
+        layer |= {key: Setting(one, stored) for key, one in written.items() if is_equal(one, usual.get(key))}
+    for entry in listed:
+        key, _, text = map(str.strip, entry.partition("="))
+        if key not in defaults() and key != METHOD:
+            raise BadInput(f"{source}: {RECIPE}: unknown setting {key!r}; {nearest(key, defaults())}")
+        value = parse_value(text)
+        if written.get(key, defaults().get(key)) == value and value in WORDS.get(key, [value]):
+            layer[key] = Setting(written.get(key, value), Origin(Rank.RECIPE, RECIPE, ""))
+    return layer
+
+
+def _stage_layer(
+    document: Document, variant: variants.Variant | None, name: str, common: Mapping[str, object]
+) -> Layer:
+    """Return the settings of the chosen stage; raises BadInput if there are stages and none is chosen."""
+    known = _stages(document, variant)
+    if name not in known:
+        if name:
+            reason = f"unknown stage; {nearest(name, known)}" if known else "the file has no [[stage]]"
+            raise BadInput(f"{document}: stage = {name}: {reason}")
+        if known:
+            raise BadInput(f"{document}: has stages; choose one by --set stage=NAME: {', '.join(known)}")
+        return {}
+    number = list(known).index(name) + 1
+    rank, table = Rank.STAGE if document.asked >= FIRST_WITH_LAYERS else Rank.FILE, ""
+    if variant and variant.stages is not None:
+        rank, table = Rank.VARIANT_STAGE, str(_variant_origin(variant).table)
+    own = dict(settings_in(known[name])) | {"name": f"{common.get('name', 'run')}-{name}"}
+    for key, value in own.items():
+        if isinstance(value, dict) and isinstance(before := common.get(key), dict):  # one end of a range
+            own[key] = before | value
+    layer = _layer(own.items(), Origin(rank, f"{stages.KEY} {name}", f"{table}{stages.KEY}.{number}."))
+    if number < len(known):  # later stages need unseen test rows
+        layer.setdefault(
+            "validation.final_rounds", Setting(0, Origin(min(rank, Rank.STAGE), f"{stages.KEY} {name}"))
+        )
+    return layer
