@@ -74,7 +74,7 @@ def check_earlier(stage: str, experiment: Experiment, before: list[str]) -> None
 def continued(experiment: Experiment, folders: Mapping[str, Path]) -> Experiment:
     """Return the experiment with the folders of stages that it names; else it starts from the last one."""
     earlier = _earlier(experiment)
-    if not earlier and folders:
-        earlier = {"model.start_from": list(folders.values())[-1]}
     places = {key: place if place.exists() else folders[place.name] for key, place in earlier.items()}
+    if not places and folders:
+        places = {"model.start_from": list(folders.values())[-1]}
     return with_values(experiment, {key: str(place) for key, place in places.items()})

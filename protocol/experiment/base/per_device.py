@@ -1,8 +1,8 @@
 """Settings with a value per device: one number for all devices, a list, or a random draw from the seed."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Annotated, TypeAlias
+from typing import Annotated, Self, TypeAlias
 
 from pydantic import (
     Field,
@@ -10,6 +10,7 @@ from pydantic import (
     GetJsonSchemaHandler,
     ValidationError,
     ValidatorFunctionWrapHandler,
+    model_validator,
 )
 from pydantic.json_schema import JsonSchemaValue
 from pydantic_core import CoreSchema, PydanticCustomError, core_schema
@@ -28,9 +29,11 @@ class Uniform(Section):
     high: Finite
     """Upper bound, exclusive."""
 
-    def _conflicts(self) -> Iterator[str]:
+    @model_validator(mode="after")
+    def _require_order(self) -> Self:
         if self.low > self.high:
-            yield "low exceeds high"
+            raise ValueError("low exceeds high")
+        return self
 
 
 PerDevice: TypeAlias = float | tuple[float, ...] | Uniform

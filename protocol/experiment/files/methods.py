@@ -127,7 +127,7 @@ def expand_method_(stack: Stack, in_file: Setting | None, source: str) -> str:
             key in method.tunable or (key in method.network and before and before.is_written)
         )
         if stack.is_below(key, rank) and not is_kept:
-            if is_tuned:
+            if before and before.value != value:
                 stack.drop(key, {KEY: name})
             stack.settings[key] = Setting(value, origin)
         now = stack.settings.get(key)

@@ -6,7 +6,7 @@ from pydantic import BaseModel, TypeAdapter
 
 from protocol.experiment.base.origins import Origins, Rank
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.inactive import find_inactive, flat, is_default
+from protocol.experiment.files.inactive import defaults, find_inactive, flat, is_equal
 from protocol.experiment.files.stack import METHOD, PROFILE
 from protocol.experiment.files.toml_text import key_lines
 from protocol.host.storage.files import read_stored
@@ -36,8 +36,9 @@ def describe_origins(experiment: Experiment) -> dict[str, tuple[object, str]]:
     for key in sorted(origins.settings, key=lambda one: order.get(one, len(order))):
         setting = origins.settings[key]
         if key in values:
-            is_plain = setting.rank is Rank.STORED or (setting.origin.by and is_default(key, setting.value))
-            is_reset = is_default(key, values[key]) and not is_default(key, setting.value)  # by an evaluation
+            is_usual = is_equal(setting.value, defaults()[key])
+            is_plain = setting.rank is Rank.STORED or (setting.origin.by and is_usual)
+            is_reset = values[key] == defaults()[key] and not is_usual  # by an evaluation
             if is_plain or is_reset or find_inactive(values, key):
                 continue
         written = key.replace(".options.", ".")

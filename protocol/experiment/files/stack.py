@@ -8,7 +8,7 @@ from typing import NamedTuple
 from protocol.errors import BadInput
 from protocol.experiment.base.origins import Rank, Setting
 from protocol.experiment.files.fields import all_fields, fields_in, names_key, settings_in
-from protocol.experiment.files.inactive import defaults, is_default, nested
+from protocol.experiment.files.inactive import defaults, is_default, is_equal, nested
 from protocol.experiment.files.toml_text import dotted_items, format_value
 
 METHOD = "method"
@@ -83,12 +83,10 @@ class Stack:
     def drop(self, key: str, causes: Mapping[str, object]) -> None:
         """Remove a setting because of others, and remember it if it was a choice of the user."""
         setting = self.settings.pop(key, None) or self.names.pop(key)
-        is_chosen = setting.is_written or (setting.origin.by == METHOD and setting.rank is Rank.FILE)
-        if (
-            is_chosen
-            and key not in self.optional
-            and not (key in defaults() and is_default(key, setting.value))
-        ):
+        is_chosen = setting.is_written and not is_equal(setting.value, defaults().get(key))
+        if setting.origin.by == METHOD and setting.rank is Rank.FILE:
+            is_chosen = key not in self.optional and not is_default(key, setting.value)
+        if is_chosen:
             self.dropped[key] = Drop(setting, causes)
 
     def overruling(self, setting: Setting, keys: Iterable[str]) -> dict[str, object]:

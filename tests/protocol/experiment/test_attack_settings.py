@@ -30,10 +30,10 @@ TWO = "attack=[{kind='ipm',devices=[1]},{kind='alie',devices=[%d]}]"
         (["fault=[{kind='kill',devices=[1],round=-1}]"], "fault.0.round = -1: must be >= 0"),
         (["attack.kind=label_flip", "attack.strength=2"], "attack.strength: has no effect with kind = label"),
         (["attack.kind=label_flip", *QUADRATIC], "label_flip: needs class labels"),
-        (["aggregation.kind=tree"], "sign_flip: needs devices that send their own parameters"),
+        ([MEAN, "aggregation.kind=tree"], "sign_flip: needs devices that send their own parameters"),
         (["aggregation.kind=server", "attack.kind=label_flip", "attack.devices=[0]"], "0: runs the server"),
-        (["radio.kind=analog", "attack.kind=alie"], "radio.kind = analog (reason: physics)"),
-        (["radio.kind=analog", "attack.kind=alie"], "set attack.kind = noise"),
+        ([MEAN, "radio.kind=analog", "attack.kind=alie"], "radio.kind = analog (reason: physics)"),
+        ([MEAN, "radio.kind=analog", "attack.kind=alie"], "set attack.kind = noise"),
         (["radio.kind=analog", "aggregation.rule=median"], "since a receiver gets only the sum"),
         (["codec.parameters=turns"], "sign_flip: needs the same parameters in every frame"),
         ([MEAN, "aggregation.tolerated=2"], "tolerated has no effect with aggregation.rule = weighted_mean"),
@@ -51,13 +51,13 @@ def test_refused(settings, says):
 
 @pytest.mark.parametrize("setting", ["radio.kind=analog", "codec.parameters=turns"])
 def test_the_advised_kind_is_accepted(setting):
-    assert load(FILE, [setting, "attack.kind=noise"]).attack
+    assert load(FILE, [MEAN, setting, "attack.kind=noise"]).attack
 
 
 def test_false_labels_are_only_other_data():
     assert load(FILE, [MEAN]).correction == "none"
     assert load(FILE, [MEAN, "attack.kind=label_flip"]).correction == "exact_diffusion"
-    assert load(FILE, ["attack.kind=label_flip", "aggregation.kind=tree"]).attack
+    assert load(FILE, [MEAN, "attack.kind=label_flip", "aggregation.kind=tree"]).attack
 
 
 @pytest.mark.parametrize(

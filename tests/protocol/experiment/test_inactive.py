@@ -492,6 +492,7 @@ def test_needs_are_covered():
         r"|data.holdout$"  # in tests/node/workloads/data/test_holdout.py
         r"|data.encoder"  # in tests/node/workloads/test_encoders.py
         r"|radio.analog.power_limit$"  # in tests/node/radio/test_paper_profile.py
+        r"|training.max_round_steps$"  # in test_layers.py
         r"|training.local_wall_s$"  # in tests/node/learning/test_step_timer.py
         r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py
         r"|trace"  # tests/coordinator/network/traces has their files

@@ -5,15 +5,15 @@ import pytest
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.methods import METHODS
-from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.files.overrides import resolve
+from protocol.experiment.files.request import Request
 from protocol.experiment.files.toml_file import dump
-from protocol.experiment.files.toml_text import parse_toml
+from protocol.experiment.files.toml_text import Document, parse_toml
 
 
 def build(text="", overrides=(), swept=(), notes=None):
-    return with_overrides(
-        parse_toml(text), overrides, swept, source="f", tell=(notes if notes is not None else []).append
-    )
+    request = Request.read(Document(parse_toml(text)), overrides, swept, source="f")
+    return resolve(request, tell=(notes if notes is not None else []).append)
 
 
 def test_names_are_different_experiments():
@@ -43,9 +43,12 @@ def test_keys_count_for_more_than_a_name():
 def test_note_shows_what_is_replaced():
     notes = []
     build('codec.kind = "int8"', ["method=dpsgd"], notes=notes)
-    assert notes == ["note: method = dpsgd stands for aggregation.correction = none, codec.kind = float32"]
+    assert notes == [
+        "note: method = dpsgd stands for aggregation.correction = none, codec.kind = float32",
+        "note: method = dpsgd drops codec.kind",
+    ]
     build('method = "choco"', notes=notes)
-    assert len(notes) == 1, "only a plan explains the file's own method"
+    assert len(notes) == 2, "only a plan explains the file's own method"
 
 
 @pytest.mark.parametrize("text", ['method = "dpsg"', "method = 3", 'method = ""', "[method]"])
@@ -69,24 +72,15 @@ def test_short_step_of_a_sparse_codec_goes_with_it(text):
     assert build("aggregation.step = 0.3", swept=["method=dpsgd"]).aggregation.step == 0.3
 
 
-@pytest.mark.parametrize(
-    ("name", "cause"),
-    [
-        ("dpsgd", None),
-        ("noloco", "graph.kind = random_pairs"),
-        ("fedavg", "aggregation.kind = server and aggregation.clusters = 1"),
-        ("hierfavg", "graph.kind = star"),
-    ],
-)
-def test_name_that_drops_a_trace_says_so(name, cause):
+@pytest.mark.parametrize("name", ["dpsgd", "noloco", "fedavg", "hierfavg"])
+def test_name_that_drops_a_trace_says_so(name):
     build('trace.contacts = "office.txt"', swept=[f"method={name}"], notes=(notes := []))
-    warnings = [note for note in notes if note.startswith("warning")]
-    assert warnings == ([f"warning: trace.contacts is not replayed with {cause}"] if cause else [])
+    assert notes[1:] == [f"note: method = {name} drops trace.contacts"] * (name != "dpsgd")
 
 
 def test_the_note_shows_no_value_that_an_override_replaces():
     notes = []
-    with_overrides({}, ["method=fedbuff", "aggregation.participation=0.2"], source="", tell=notes.append)
+    build("", ["method=fedbuff", "aggregation.participation=0.2"], notes=notes)
     assert notes[0].endswith("aggregation.staleness_rounds = 10, aggregation.participation (overridden)")
 
 

@@ -45,7 +45,7 @@ def test_a_new_profile_replaces_what_defines_the_radio_of_the_file(loaded, capsy
     text = "[radio]\nmodulation = 'qam16'\nbandwidth_hz = 5e5\ncoding_gain_db = 3"
     for name in ("wifi_54", "ble"):
         assert loaded(text, f"radio.profile={name}") == loaded("", f"radio.profile={name}")
-    assert "it replaces radio.modulation = qam16, radio.bandwidth_hz = 500000" in capsys.readouterr().err
+    assert "radio.profile = ble drops radio.modulation, radio.bandwidth_hz" in capsys.readouterr().err
     assert loaded("[radio]\nprofile = 'wifi_54'\nmodulation = 'qam16'").radio.modulation == "qam16"
 
 
