@@ -7,7 +7,7 @@ from coordinator.results.summary.summary import Summary
 from protocol.errors import BadInput
 from protocol.experiment.files.stages import earlier_stages
 
-_JOULES = tuple(name for name in Summary.model_fields if name.startswith("joules"))
+_JOULES = ("joules", "joules_compute", "joules_tx", "joules_rx", "joules_idle", "joules_extra")
 COSTS = ("rounds", "wall_s", "air_s", "bytes_sent", "tx_bytes", "packets_sent", "packets_lost", *_JOULES)
 """The fields of a summary that add up over stages."""
 _FAULTS = ("valid", "invalid_reason", "devices_diverged", "devices_lost", "frames_missing_wall")
