@@ -11,6 +11,7 @@ from coordinator.results.log.event_log import read_events
 from coordinator.results.summary.summary import Summary
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.stages import record_earlier_stages
 from protocol.experiment.files.toml_file import with_values
 
 
@@ -42,6 +43,8 @@ def run_stages(
             summary = run(continued(experiment, folders), place)
             if summary is None:
                 break
+            with suppress(OSError):  # a finished stage may be read-only
+                record_earlier_stages(place, folders)
             summaries[name], folders[name] = summary, place
             if not summary.valid or summary.how != "finished":
                 break

@@ -257,7 +257,7 @@ def take_part(
         **announced,
     )
     protections = None
-    if session.gate.terms.keeps_protections and session.place.folder:
+    if session.gate.terms.refuses_less_protection and session.place.folder:
         has_coordinator = session.coordinator is not None
         protections = OfferedProtections(welcome, session.place.folder, has_coordinator, ready.num_samples)
         protections.check()

@@ -103,7 +103,7 @@ class Admission:
 
     def check_protections(self, num_samples: int = 0) -> None:
         """Raise PolicyRefusal if an earlier run had more protection; 0 samples: they are not known yet."""
-        if self.terms.keeps_protections and self.folder:
+        if self.terms.refuses_less_protection and self.folder:
             OfferedProtections(self.welcome, self.folder, self.has_coordinator, num_samples).check()
 
     def open_record(self) -> DisclosureRecord:
@@ -121,7 +121,7 @@ class Admission:
         assert self.folder is not None
         self.check_terms()
         self.check_protections()
-        if self.terms.keeps_protections:  # before this run can replace a record that they follow from
+        if self.terms.refuses_less_protection:  # before this run can replace a record that they follow from
             remember_protections(self.folder, Protections())
         record.store_settings(self._settings_text())
         files = [*self.files.values(), *code_files(self.components)]

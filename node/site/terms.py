@@ -21,7 +21,7 @@ class Terms:
     """Whether generated samples stay at the site, since they may quote test rows."""
     keeps_personalised: bool = False
     """Whether the tensors of `model.local` stay at the site."""
-    keeps_protections: bool = False
+    refuses_less_protection: bool = False
     """Whether the site refuses a run with less protection than an earlier one."""
     refuses_unsafe_settings: bool = False
     """Whether attacks, injected faults and simulated privacy need the consent of a policy."""
@@ -44,7 +44,7 @@ class Terms:
             min_count=(policy and policy.min_count) or (MIN_COUNT if has_own_rows else 1),
             keeps_samples=True,
             keeps_personalised=True,
-            keeps_protections=True,
+            refuses_less_protection=True,
             refuses_unsafe_settings=True,
             confines_files=policy is None or policy.files is None,
         )

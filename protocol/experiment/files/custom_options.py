@@ -6,6 +6,7 @@ from typing import TypeAlias, cast
 
 from protocol.components.loader import file_of, read_keywords, read_parameters, short
 from protocol.components.objects import is_object
+from protocol.errors import nearest
 from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS, PARTS, Options, is_custom, thaw
 from protocol.experiment.base.reserved_keys import is_reserved
 from protocol.experiment.experiment import Experiment
@@ -64,6 +65,22 @@ def options_of(experiment: Experiment, section: str) -> dict[str, object]:
     """Return the options of the components in a section; none for a section or key without components."""
     options: Options = getattr(getattr(experiment, section), "options", ())
     return thaw(options)
+
+
+def foreign_options(experiment: Experiment) -> dict[str, str]:
+    """Return the options that no custom component of their section can take, each with an error."""
+    found = {}
+    for section, own in by_section(custom_components(experiment)).items():
+        parameters = [read_parameters(name, Path()) for name in own.values()]
+        if None in parameters:
+            continue
+        known = {name for names in parameters for name in names or ()} - {"self"}
+        where = " or ".join(map(short, own.values()))
+        for option in options_of(experiment, section).keys() - known:
+            hint = nearest(option, known) if known else "remove it"
+            key = f"{section}.{option}"
+            found[key] = f"{key}: {where} has no parameter {option!r}; {hint}"
+    return found
 
 
 def option_keys(settings: Settings, keys: Collection[str], folder: Path) -> dict[str, str]:

@@ -41,7 +41,7 @@ class Draft:
     def __init__(
         self, stack: Stack, source: str, release: Release, validated: Mapping[str, tuple[Setting, object]]
     ) -> None:
-        """Use `validate`; the last argument has each setting that it has seen, with its converted value."""
+        """Create a draft; `validated` maps keys to the settings that `validate` checked, and their results."""
         self.stack = stack
         self._source = source
         self._release = release
@@ -50,7 +50,9 @@ class Draft:
         former = Origin(Rank.FORMER, f"default of Hearsay {release}")
         settings = {key: Setting(value, former) for key, value in former_defaults(release).items()}
         settings |= stack.settings | _implied(stack, source)
-        self.settled = replace(stack, settings=settings, names=dict(stack.names), dropped=dict(stack.dropped))
+        self.effective = replace(
+            stack, settings=settings, names=dict(stack.names), dropped=dict(stack.dropped)
+        )
         """The settings with the implied ones, and without the dropped ones."""
         self.unused: dict[str, Inactive] = {}
         """The settings that have no effect, although no higher layer is the cause."""
@@ -76,7 +78,7 @@ class Draft:
     def values(self) -> dict[str, object]:
         """The validated value of each setting that is not dropped."""
         values = {}
-        for key, setting in self.settled.settings.items():
+        for key, setting in self.effective.settings.items():
             seen, value = self._validated.get(key, (None, None))
             values[_field(key)] = value if seen is setting else setting.value
         return values
@@ -96,14 +98,14 @@ class Draft:
     def objections(self) -> Iterator[Sequence[str]]:
         """Yield, for each reason to refuse it, the keys of which one would have to change."""
         for key, found in self.unused.items():
-            setting = (self.settled.names | self.settled.settings)[key]
+            setting = (self.effective.names | self.effective.settings)[key]
             if setting.rank < Rank.FILE:
                 yield [key]
                 continue
-            # A cause counts only if the value that would take its place is better.
+            # Skip the causes that would still leave the setting without effect after they have given way.
             implied = _implied(Stack({key: setting}), self._source)
             instead = {**defaults(), **FALLBACKS, **{name: one.value for name, one in implied.items()}}
-            values = {**defaults(), **self.settled.values}
+            values = {**defaults(), **self.effective.values}
             after = {one: find_inactive(values | {one: instead[one]}, _field(key)) for one in found.causes}
             yield [cause for cause, still in after.items() if not still or cause not in still.causes]
         yield from (refusal.keys for refusal in self.refusals)
@@ -115,23 +117,23 @@ class Draft:
         """
         errors = [refusal.message for refusal in self.refusals]
         errors += sorted(found.text for found in self.unused.values())
-        errors += [] if may_drop_all else self.settled.refused_drops()
+        errors += [] if may_drop_all else self.effective.refused_drops()
         if not errors:
             return self.experiment
-        values = self.settled.values
+        values = self.effective.values
         causes = {key: {one: values.get(one) for one in found.causes} for key, found in self.unused.items()}
         omissible = [key for key in causes if may_drop_all or not is_protected(key, causes[key])]
         raise InvalidSettings(self._source, errors, omissible)
 
     def _drop_inactive(self) -> None:
-        stack = self.settled
+        stack = self.effective
         complete = {**defaults(), **stack.values}
         dropped: dict[str, dict[str, object]] = {}
         for key, setting in (stack.names | stack.settings).items():
             is_known = _field(key) in defaults() or key == PROFILE
             if not is_known or key.startswith("theory."):  # plans read the theory in any case
                 continue
-            # A file may spell out any default, and an override may reset a choice that it cannot drop.
+            # A default needs no effect in a file, nor in an override that switches off a protected setting.
             is_harmless = key in defaults() and (setting.rank <= Rank.NAME or key in PROTECTED)
             if is_harmless and is_equal(setting.value, defaults()[key]):
                 continue
@@ -155,7 +157,10 @@ class Draft:
 
     def _unused_beside(self, invalid: Sequence[str]) -> dict[str, Inactive]:
         """Return the settings without effect that neither an invalid value nor a recipe may explain."""
-        doubtful = [*invalid, *(key for key, one in self.settled.settings.items() if one.rank is Rank.RECIPE)]
+        doubtful = [
+            *invalid,
+            *(key for key, one in self.effective.settings.items() if one.rank is Rank.RECIPE),
+        ]
         return {
             key: found
             for key, found in self.unused.items()

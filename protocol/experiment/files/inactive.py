@@ -208,7 +208,8 @@ def nested(settings: Settings) -> dict[str, object]:
     """Return a table with a table for each section."""
     table: dict[str, object] = {}
     for key, value in settings.items():
-        *sections, name = key.split(".")
+        head, options, name = key.partition(".options.")  # the name of an option may contain dots
+        *sections, name = (*head.split("."), "options", name) if options else key.split(".")
         inner = table
         for section in sections:
             found = inner.setdefault(section, {})

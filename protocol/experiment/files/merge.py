@@ -19,7 +19,7 @@ from protocol.experiment.files.stack import METHOD, PROFILE, Stack
 from protocol.wording import first_few
 
 _LINK_QUALITIES = {"snr_db": (), "snr_file": (), "packet_loss": ("ber",), "ber": ("packet_loss",)}
-"""Settings of the radio that alone say how good links are -> their rivals with the same `radio.snr`."""
+"""The radio settings that give the quality of all links, each with those that it excludes."""
 
 
 class Merged(NamedTuple):

@@ -117,6 +117,10 @@ def expand_method_(stack: Stack, in_file: Setting | None, source: str) -> str:
             values.setdefault("aggregation.step", 1.0)
         for key in _leftovers(lower, former, name) if name != former else ():
             stack.drop(key, {KEY: name})
+    kind = stack.settings.get("aggregation.kind")
+    if kind and kind.value == "none" and kind.rank is Rank.STAGE:  # local fine-tuning follows any method
+        del values["aggregation.kind"]
+        stack.optional |= values.keys()
     shown = []
     for key, value in values.items():
         before = stack.settings.get(key)

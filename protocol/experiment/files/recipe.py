@@ -70,7 +70,7 @@ def give_way(draft: Draft, listed: Sequence[str]) -> Draft:
 
 def _blamed(draft: Draft, conflicts: Iterable[Collection[str]], displaced: set[str]) -> set[str]:
     """Return the least important key of each conflict among those that can still give way."""
-    stack = draft.settled
+    stack = draft.effective
     yielding = {*chosen_in(draft.stack), *(key for key in FALLBACKS if stack.is_below(key, Rank.RULE))}
     named = ({*map(stack.root, keys)} & yielding - displaced for keys in conflicts)
     return {max(keys, key=_order) for keys in named if keys}

@@ -54,7 +54,8 @@ class Request(NamedTuple):
         upper = sorted(filter(None, upper), key=lambda layer: next(iter(layer.values())).rank)
         listed = written.pop(RECIPE, [])
         for layer in upper:
-            layer.pop(variants.KEY, None)
+            if variants.KEY in layer and layer[variants.KEY].rank >= Rank.OVERRIDE:
+                del layer[variants.KEY]
             listed = layer.pop(RECIPE).value if RECIPE in layer else listed
         if not isinstance(listed, list) or not all(isinstance(one, str) and "=" in one for one in listed):
             raise BadInput(
@@ -131,7 +132,7 @@ def _stage_layer(
             raise BadInput(f"{document}: has stages; choose one by --set stage=NAME: {', '.join(known)}")
         return {}
     number = list(known).index(name) + 1
-    rank, table = Rank.STAGE if document.asked >= FIRST_WITH_LAYERS else Rank.FILE, ""
+    rank, table = Rank.STAGE if document.behaves_as >= FIRST_WITH_LAYERS else Rank.FILE, ""
     if variant and variant.stages is not None:
         rank, table = Rank.VARIANT_STAGE, str(_variant_origin(variant).table)
     own = dict(settings_in(known[name])) | {"name": f"{common.get('name', 'run')}-{name}"}

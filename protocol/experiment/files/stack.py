@@ -34,7 +34,7 @@ class Stack:
     names: dict[str, Setting] = field(default_factory=dict)
     """The method and the profile, which stand for other settings."""
     optional: set[str] = field(default_factory=set)
-    """The keys that a name sets for any experiment. They imply nothing, and need no effect."""
+    """The keys that a method or a profile sets in case they apply. Without an effect, they are ignored."""
     suggested: dict[str, Setting] = field(default_factory=dict)
     """The method's values for its tunable settings, which apply if those of a recipe give way."""
     sections: dict[str, Rank] = field(default_factory=dict)
@@ -49,7 +49,7 @@ class Stack:
     def put(self, key: str, setting: Setting) -> None:
         """Set a key, a whole section, or a part of a value such as `device.cpu_hz.low`; raises BadInput."""
         outer = key.rpartition(".")[0]
-        if outer in self.settings:
+        if outer in self.settings or outer in defaults():
             self.settings[outer] = setting._replace(value=self._edited(outer, key, setting.value))
             return
         for inner in [one for one in self.settings if one.startswith(f"{key}.")]:
@@ -63,7 +63,7 @@ class Stack:
             self.dropped.pop(name, None)
 
     def _edited(self, outer: str, key: str, value: object) -> object:
-        whole = part = deepcopy(self.settings[outer].value)
+        whole = part = deepcopy(self.settings[outer].value) if outer in self.settings else {}
         if outer == "attack" and isinstance(whole, list):
             if len(whole) != 1:
                 raise BadInput(
@@ -107,18 +107,18 @@ class Stack:
         """Return one line with all dropped settings; empty if there are none."""
         by_cause: dict[str, list[str]] = {}
         for key, drop in self.dropped.items():
-            by_cause.setdefault(_listed(drop.causes), []).append(key)
+            by_cause.setdefault(_listed(drop.causes), []).append(key.replace(".options.", "."))
         return "; ".join(f"{cause} drops {', '.join(keys)}" for cause, keys in by_cause.items())
 
     def refused_drops(self) -> Iterator[str]:
-        """Yield an error message for each dropped setting that its causes are not about."""
+        """Yield an error message for each protected setting that an unrelated one has dropped."""
         for key, (setting, causes) in self.dropped.items():
             if is_protected(key, causes):
                 on_purpose = dict(dotted_items(causes)) | {key: defaults()[key]}
                 lines = " and ".join(f"{name} = {format_value(one)}" for name, one in on_purpose.items())
                 yield (
-                    f"{_listed({key: setting.value})} would be dropped by {_listed(causes)}; to run without "
-                    f"it on purpose, add a table [variants.NAME] with {lines}, and choose it by variant=NAME"
+                    f"{_listed({key: setting.value})} would be dropped by {_listed(causes)}; to do without "
+                    f"it on purpose, write {lines} together, as in a table [variants.NAME]"
                 )
 
 

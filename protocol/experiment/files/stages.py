@@ -1,7 +1,7 @@
 """Stages of an experiment file: runs in turn. Each has a `[[stage]]` table over the common settings."""
 
 from collections.abc import Mapping, Sequence
-from os.path import normpath
+from os.path import normpath, relpath
 from pathlib import Path
 
 from pydantic import TypeAdapter
@@ -9,12 +9,12 @@ from pydantic import TypeAdapter
 from protocol.errors import BadInput
 from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.toml_text import key_of
-from protocol.host.storage.files import read_stored
+from protocol.host.storage.files import atomic_file, read_stored
 from protocol.host.storage.run_files import EXPERIMENT
 
 KEY = "stage"
 EARLIER = "earlier-stages.json"
-"""In a study, a point is the run of its last stage. This file in it names the folders of the others."""
+"""File in the run folder of a stage, which names the folders of the stages before it."""
 _FOLDERS = TypeAdapter(dict[str, str])
 
 
@@ -48,9 +48,17 @@ def stage_folders(folder: Path) -> dict[str, Path]:
 
 
 def earlier_stages(point: Path) -> dict[str, Path]:
-    """Return the run folders of the stages before a point of a study, by name; raises BadInput."""
+    """Return the run folders of the stages before a run, by name; raises BadInput."""
     names = read_stored(point / EARLIER, _FOLDERS.validate_json, "delete it, and repeat the study") or {}
     return {name: Path(normpath(point.resolve() / folder)) for name, folder in names.items()}
+
+
+def record_earlier_stages(run: Path, folders: Mapping[str, Path]) -> None:
+    """Name the folders of the stages before a run in its folder, if there are any; raises OSError."""
+    if folders:
+        with atomic_file(run / EARLIER) as draft:
+            relative = {name: relpath(folder, run.resolve()) for name, folder in folders.items()}
+            draft.write_bytes(_FOLDERS.dump_json(relative, indent=2))
 
 
 def last_stage(folder: Path) -> Path:

@@ -5,7 +5,8 @@ from pathlib import Path
 
 EXPERIMENT = "experiment.toml"
 SWEEP_RECORD = "sweep.json"
-STAGES = "stages"
+STAGES = ".stages"
+"""The earlier stages of the points of a study. It is hidden, so that `STUDY/*` names only results."""
 TUNING = "tuning"
 POINTS = "points"
 """The folder of the runs of a sweep."""

@@ -48,6 +48,10 @@ def test_a_point_equals_a_run_of_its_stages_and_is_kept_until_one_of_them_change
     assert [curve.x[-1] for curve in curves] == pytest.approx([plain.numbers.joules, tuned.numbers.joules])
     assert np.array_equal(curves[1].mean[:1], curves[0].mean[:1])
 
+    assert read_curves([single.folder], x="joules", y="", band="seed").curves[0].x == pytest.approx(
+        curves[1].x
+    )
+
     def identities(done):
         return [run.summary.run_id for run in (done.runs[0], done.runs[1].stages["together"], done.runs[1])]
 
@@ -78,3 +82,12 @@ def test_a_failed_stage_fails_its_point(file):
     with pytest.warns(UserWarning, match="failed"):
         done = hearsay.sweep(file, {"variant": ["Tuned"]}, out=file.with_name("study"), progress=False)
     assert done.record.points[0].reason.startswith("stage together: ")
+
+
+@pytest.mark.long
+def test_runs_that_differ_only_in_an_earlier_stage_share_no_curve(file):
+    folders = [file.with_name(str(seed)) for seed in (1, 2, 3)]
+    for seed, folder in enumerate(folders, start=1):
+        file.write_text(FILE.replace('"together"', f'"together", training.learning_rate = 0.{2 + seed // 3}'))
+        hearsay.sweep(file, {"seed": [seed]}, {"variant": "Tuned"}, out=folder, progress=False)
+    assert [curve.num_runs for curve in read_curves(folders, x="round", y="", band="seed").curves] == [2, 1]

@@ -132,7 +132,7 @@ def test_an_override_drops_the_parameters_of_what_it_replaces(loaded, text, over
 def test_a_defence_is_dropped_only_by_the_variant_that_the_refusal_shows(loaded, override):
     with pytest.raises(BadInput, match=r"aggregation\.rule") as refused:
         loaded(DEFENDED, override)
-    lines = re.search(r"\] with (.*), and choose", str(refused.value))[1].split(" and ")
+    lines = re.search("write (.*) together", str(refused.value))[1].split(" and ")
     experiment, _ = loaded("\n".join([DEFENDED, "[variants.A]", *lines]), "variant=A")
     assert experiment.aggregation.rule == "weighted_mean"
     begun = replace(read_experiment(TomlText(DEFENDED)), begun_by=Release(0, 11))
@@ -155,7 +155,8 @@ def test_spelled_out_defaults_give_way_as_open_settings_do(loaded):
 def test_a_loaded_experiment_keeps_its_request():
     loaded = hearsay.load_experiment({"codec.kind": "top_k"})
     assert hearsay.load_experiment(loaded, {"codec.share": 0.01}).aggregation.step == 0.02
-    assert hearsay.load_experiment(loaded.model_copy(update={"rounds": 7})).rounds == 7
+    edited = loaded.model_copy(update={"codec": loaded.codec.model_copy(update={"share": 0.2})})
+    assert hearsay.load_experiment(edited) == edited
 
 
 def test_a_request_is_validated_once_and_python_values_are_not_parsed(monkeypatch):
@@ -196,6 +197,7 @@ def test_a_stage_is_a_layer_and_a_variant_may_have_its_own():
         return {name: one.aggregation.kind for name, one in load_stages(TomlText(STAGES), overrides).items()}
 
     assert kinds() == kinds("radio.fading=rician") == {"together": "gossip", "alone": "none"}
+    assert kinds("method=choco") == {"together": "gossip", "alone": "none"}
     assert kinds("variant=No tuning") == {}
     assert kinds("variant=Own") == {"first": "tree", "second": "none"}
     with pytest.raises(BadInput, match=r"graph\.radius_m"):
@@ -235,3 +237,17 @@ def test_a_round_on_a_table_is_one_epoch_but_at_most_20_steps():
     stored = load(TomlText(dump(load(TomlText(TABLE)))), ["training.local_epochs=2"])
     assert stored.training.steps_per_round(6400) == 200
     assert inactive(load(TomlText(TABLE), ["training.local_steps=50"]), "training.max_round_steps")
+
+
+def test_overrides_set_the_ends_of_a_range():
+    speeds = load(TomlText(""), ["device.cpu_hz.low=1e8", "device.cpu_hz.high=1e9"]).device.cpu_hz
+    assert (speeds.low, speeds.high) == (1e8, 1e9)
+
+
+def test_each_stage_gets_the_options_that_its_component_takes(tmp_path):
+    (tmp_path / "two.py").write_text("def a(width=1, **_): ...\ndef b(depth=1): ...")
+    text = TomlText(
+        'stage = [{name="a", model.kind="two:a", model."x.y"=1}, {name="b", model.kind="two:b"}]', tmp_path
+    )
+    options = [dict(one.model.options) for one in load_stages(text, ["model.width=2"]).values()]
+    assert options == [{"x.y": 1, "width": 2}, {}]
