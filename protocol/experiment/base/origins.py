@@ -76,6 +76,6 @@ class Origins:
     @property
     def leaves_placement_open(self) -> bool:
         """Whether the request sets neither `resources.devices_per_process` nor anything of the transport."""
-        # The defaults in a run folder's file count as set. Those of an Experiment object, without text, do not.
+        # The defaults in a run folder's file count as set. Those of an Experiment object do not.
         keys = [key for key, one in {**self.settings, **self.dropped}.items() if self.text or one.is_written]
         return not any(key == "resources.devices_per_process" or key.startswith("transport.") for key in keys)

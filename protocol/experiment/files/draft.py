@@ -41,7 +41,7 @@ class Draft:
     def __init__(
         self, stack: Stack, source: str, release: Release, validated: Mapping[str, tuple[Setting, object]]
     ) -> None:
-        """Create a draft; `validated` maps keys to the settings that `validate` checked, and their results."""
+        """Create a draft; `validated` has the settings that `validate` checked, and their results."""
         self.stack = stack
         self._source = source
         self._release = release

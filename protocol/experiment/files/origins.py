@@ -54,7 +54,8 @@ def _origin(origins: Origins, key: str, written: str, lines: dict[str, int]) -> 
         return f"implied by {by}"
     parts = f"{table}{written}".split(".") if table is not None else []
     enclosing = (".".join(parts[:length]) for length in range(len(parts), 0, -1))  # such as an inline table
-    line = next((f"line {lines[one]}" for one in enclosing if one in lines), "")
+    inner = (one for one in lines if parts and one.startswith(f"{table}{written}."))  # the ends of a range
+    line = next((f"line {lines[one]}" for one in (*enclosing, *inner) if one in lines), "")
     return ", ".join(filter(None, (place, line))) or "given in Python"
 
 

@@ -113,13 +113,18 @@ class Stack:
     def refused_drops(self) -> Iterator[str]:
         """Yield an error message for each protected setting that an unrelated one has dropped."""
         for key, (setting, causes) in self.dropped.items():
-            if is_protected(key, causes):
-                on_purpose = dict(dotted_items(causes)) | {key: defaults()[key]}
-                lines = " and ".join(f"{name} = {format_value(one)}" for name, one in on_purpose.items())
-                yield (
-                    f"{_listed({key: setting.value})} would be dropped by {_listed(causes)}; to do without "
-                    f"it on purpose, write {lines} together, as in a table [variants.NAME]"
-                )
+            if not is_protected(key, causes):
+                continue
+            off = f"{key} = {format_value(defaults()[key])}"
+            lines = [f"{name} = {format_value(one)}" for name, one in dotted_items(causes)]
+            remedy = f"write {' and '.join([*lines, off])} together, in overrides or a table [variants.NAME]"
+            cause = (self.names | self.settings).get(next(iter(causes), ""))
+            if cause and cause.origin.table:
+                remedy = f"add {off} to {cause.origin.place}"
+            yield (
+                f"{_listed({key: setting.value})} would be dropped by {_listed(causes)}; to do without it on "
+                f"purpose, {remedy}"
+            )
 
 
 def rank_of_values(name: Setting) -> Rank:

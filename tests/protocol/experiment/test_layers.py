@@ -139,6 +139,11 @@ def test_a_defence_is_dropped_only_by_the_variant_that_the_refusal_shows(loaded,
     assert load(begun, [override]) == experiment
 
 
+def test_a_stage_that_would_drop_a_defence_is_named():
+    with pytest.raises(BadInput, match=r"add aggregation\.rule = .* to stage b$"):
+        load_stages(TomlText(DEFENDED + 'stage = [{name = "a"}, {name = "b", radio.kind = "analog"}]'))
+
+
 def test_spelled_out_defaults_give_way_as_open_settings_do(loaded):
     stored = dump(loaded("")[0])
     for override in (
@@ -217,6 +222,8 @@ def test_origins_name_the_line_the_override_the_method_or_the_rule(tmp_path):
     assert origins["first", "data.kind"] == "default, since data.label is set"
     assert origins["first", "aggregation.kind"] == "variant Own, line 15"
     assert origins["second", "aggregation.kind"] == "stage second, line 20"
+    ranged = load(TomlText("\n[device.cpu_hz]\nlow = 1\nhigh = 2"))
+    assert describe_origins(ranged)["device.cpu_hz"][1] == "line 3"
     assert ("second", "radio.snr_db") not in origins
     assert describe_origins(load(TomlText('method = "choco"')))["codec.kind"] == ("top_k", "method = choco")
 
