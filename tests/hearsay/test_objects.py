@@ -228,7 +228,7 @@ if typing.TYPE_CHECKING:
     from torch import Tensor
 type Width = int | Tensor
 type Tree = list[Tree]
-counter, turns = itertools.count(1), itertools.cycle([2, 3])
+counter, turns = iter(range(1, 9)), iter([2, 3] * 4)
 class Traced:
     def __init__(self, method): functools.update_wrapper(self, method)
 class Pair(typing.NamedTuple):

@@ -202,7 +202,14 @@ def test_unusable_part(shell, study, override, error):
     code, _, stderr = shell("plan", study, "--set", override)
     assert code == 2
     assert error.format(study.parent) in stderr
-    assert len(stderr.splitlines()) == 1
+    assert (
+        len(
+            stderr.removeprefix(
+                f"hearsay: note: {override.replace('=', ' = ')} drops model.width\n"
+            ).splitlines()
+        )
+        == 1
+    )
 
 
 def test_error_in_users_file(shell, study, tmp_path):

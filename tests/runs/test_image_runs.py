@@ -51,7 +51,7 @@ def test_devices_share_unpacked_images(images, hearsay, small):
     assert json.loads(stdout)["num_parameters"] == (4 * 9 + 4 + 8) + (8 * 4 * 9 + 8 + 16) + (
         8 * 14**2 * 10 + 10
     )
-    assert stderr.startswith("hearsay: fashion_mnist: complete, from ")
+    assert stderr.splitlines()[1].startswith("hearsay: fashion_mnist: complete, from ")
     assert sum(run.events("started")[0]["num_samples"]) == 60_000
 
 

@@ -252,7 +252,7 @@ def _check_task(experiment: UncheckedExperiment) -> Iterator[str]:
         yield "data.kind = problems: needs task.kind = solutions, grpo or distillation"
 
 
-def _check_table(experiment: UncheckedExperiment) -> Iterator[str]:
+def _check_table(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     data = experiment.data
     if data.kind in ("image_folder", "leaf") and not data.file:
         yield f"data.kind = {data.kind}: needs data.file, the folder with the samples"
@@ -275,7 +275,7 @@ def _check_table(experiment: UncheckedExperiment) -> Iterator[str]:
         yield "data.partition = groups: needs data.group, the column with the group of each sample"
 
 
-def _check_encoder(experiment: UncheckedExperiment) -> Iterator[str]:
+def _check_encoder(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     data = experiment.data
     if not data.has_encoder:
         return
@@ -284,9 +284,10 @@ def _check_encoder(experiment: UncheckedExperiment) -> Iterator[str]:
     if data.kind == "image_folder" and data.encoder in ("signal", "hashing"):
         yield f"data.encoder = {data.encoder}: takes no images; name a pretrained one in data.encoder_model"
     if experiment.model.kind in ("cnn", "resnet20", "vit", "deepseek", "pretrained"):
-        yield (
+        yield Refusal(
             f"data.encoder: gives vectors, which model.kind = {experiment.model.kind} does not take; set "
-            "model.kind = tabular, or data.encoder = none"
+            "model.kind = tabular, or data.encoder = none",
+            keys=("data.encoder", "model.kind"),
         )
     if data.encoder != "signal" and set(data.text_columns) & set(data.label_columns):
         yield "data.text: is also data.label; name the column of the texts"

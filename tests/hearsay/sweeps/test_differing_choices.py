@@ -14,6 +14,7 @@ from coordinator.results.summary.differences import find_differences
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from hearsay.sweeps.points.request import Request
+from protocol.experiment.files.finding import read_experiment
 from protocol.experiment.files.toml_file import load
 
 CORRECTION, STEP = "aggregation.correction", "aggregation.correction_step"
@@ -86,7 +87,7 @@ def test_remedy_spares_runs_that_have_another_value_on_purpose(write):
 
 
 def test_implied_setting_is_a_choice(write):
-    file = write('method = "dpsgd"')
+    file = read_experiment(write('method = "dpsgd"'))
     requests = {"narrow": Request(file, ["model.hidden=[8]"]), "usual": Request(file)}
     runs = [one.compared(name, load(file, one.overrides)) for name, one in requests.items()]
     [warning] = find_differences(runs).warnings

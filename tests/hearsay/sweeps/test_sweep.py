@@ -130,7 +130,14 @@ def test_output_of_sweep(swept):
     )
     assert strong["estimates"]["packet_loss"]["mean"] < weak["estimates"]["packet_loss"]["mean"]
     assert (out / "sweep.png").read_bytes().startswith(b"\x89PNG")
-    assert {p.name for p in out.iterdir()} == {"sweep.json", "sweep.png", "points", ".lock", "format.json"}
+    assert {p.name for p in out.iterdir()} == {
+        "sweep.json",
+        "sweep.png",
+        "points",
+        ".lock",
+        ".study.json",
+        "format.json",
+    }
     assert stderr.index("1 of 4: ") < stderr.index("most frequent class"), "a warning follows its point"
     warnings = tuple(f"hearsay: warning: {one}" for one in ("the accuracy", "the devices split"))
     notes = (*warnings, "hearsay: devices share worker processes")

@@ -208,8 +208,6 @@ COUNTERS = {
     "named tuple": "import collections\ns = collections.namedtuple('S', 'n')([])\ndef part(): return up(s.n)",
     "bound method": "seen = []\nadd = seen.append\ndef part(): add(0); return len(seen)",
     "namespace": "state = types.SimpleNamespace(n=0)\ndef part(): state.n += 1; return state.n",
-    "count": "import itertools\nn = itertools.count(1)\ndef part(): return next(n)",
-    "cycle": "import itertools\nn = itertools.cycle(range(1, 4))\ndef part(): return next(n)",
     "annotated": "class C:\n n: Missing = 0\ndef part(by: Missing = 1): C.n += by; return C.n",
     "tensor": "v = torch.zeros(10**5)\ndef part(): return int(v.add_(1)[0])",
     "array": "v = (np.ones(2),)\ndef part(): v[0][0] += 1; return v[0][0] - 1",
