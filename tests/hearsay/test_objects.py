@@ -223,7 +223,7 @@ with torch.random.fork_rng():
 
 
 ANNOTATED = """
-import itertools, typing
+import typing
 if typing.TYPE_CHECKING:
     from torch import Tensor
 type Width = int | Tensor

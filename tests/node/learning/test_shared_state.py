@@ -77,6 +77,7 @@ CASES = {
     "a large array": ("TABLE = np.ones(10**5)", "pass", "the variable TABLE of lab.py"),
     "a long list": ("ROWS = list(range(2000))", "pass", "the variable ROWS of lab.py"),
     "an iterator": ("class A:\n    steps = iter(range(9))", "pass", "the variable A of lab.py"),
+    "a counter": ("import itertools\nsteps = itertools.count()", "pass", "the variable steps of lab.py"),
     "a cache": ("import functools\n@functools.cache\ndef f(): ...", "pass", "the variable f of lab.py"),
     "a library's object": ("import io\nS = {'a': io.StringIO()}", "pass", "the variable S of lab.py"),
     "an instance in a set": ("class A: ...\nS = {A()}", "pass", "the variable S of lab.py"),
