@@ -30,7 +30,7 @@ def test_a_policy_is_left_out_without_a_radio_and_named_in_refusals(setting):
     assert not variant(experiment, "isolated").policy.is_active
     assert not _calibration_experiment(experiment, 3).policy.is_active
     assert variant(experiment, "ideal").policy == experiment.policy
-    with pytest.raises(BadInput, match=f"{setting.replace('=', ' = ')}: needs"):
+    with pytest.raises(BadInput, match=f"{setting.partition('=')[0]} has no effect"):
         build(setting, "aggregation.kind=none")
 
 

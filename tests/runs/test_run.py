@@ -58,6 +58,7 @@ def test_run_over_lossy_radio(hearsay, small):
     assert all(set(r["stages_wall_s"]) == set(Stages.model_fields) for r in reports)
     assert len(run.events("consensus")) == 20
     assert {p.name for p in run.out.iterdir()} == {
+        "origins.json",
         "experiment.toml",
         "data.json",
         "events.jsonl",

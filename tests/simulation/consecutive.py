@@ -23,7 +23,7 @@ def run_sites(file, name, *settings, faults=()):
                 del self.substitutes[traced]
             self.substitutes[datasets._opening] = nullcontext()  # simulated processes share no lock
             self.substitutes[load] = lambda path, *a, **k: (
-                self.loaded if path == self.file else load(path, *a, **k)
+                self.loaded if str(path) == str(self.file) else load(path, *a, **k)
             )
 
         def prepare(self):

@@ -38,7 +38,7 @@ def test_example_is_whole(name, tmp_path):
     table, example = (tomllib.loads(one.read_text()) for one in (file, examples()[name]))
     if "evaluate" not in example.get("training", {}) and "evaluate" in table.get("training", {}):
         example.setdefault("training", {})["evaluate"] = "mean"
-    assert len(Request.read(Document(table), ()).recipe) == len(table.pop("recipe", []))
+    assert len(Request.read(Document(table | {"stage": []}), ()).recipe) == len(table.pop("recipe", []))
     assert table == example
     read = {of_device(one, n) for one in files_read(written[0]).values() for n in range(written[0].devices)}
     assert set(map(str, tmp_path.iterdir())) == {str(file), *read}

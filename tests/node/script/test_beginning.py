@@ -15,13 +15,14 @@ from torch.utils.data import ConcatDataset, Dataset, StackDataset, Subset, Tenso
 import hearsay
 from hearsay.shards.fingerprint import fingerprint
 from node.script.checks.agreement import Agreement, StartRecord, differences
-from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.files.toml_file import load_for_script
+from protocol.experiment.files.toml_text import Document
 from tests.support.rehearsal import rehearse
 
 
 def experiment(*settings):
     usual = {"devices": 3, "training": {"local_steps": 2}, "radio": {"kind": "ideal"}}
-    return with_overrides(usual, settings, source="", for_script=True)
+    return load_for_script(Document(usual), settings)
 
 
 def network(seed, *more):
