@@ -178,8 +178,9 @@ def test_finished_results_follow_the_content(sites, shell):
 def test_common_data_that_differ_are_refused(sites, shell):
     out = sites.parent / "run"
     code, _, stderr = shell("run", sites, "--set", "data.kind=parts:unseeded", "--out", out)
-    assert (code, stderr.count("\n"), out.exists()) == (2, 1, False)
-    assert "have different data; seed the function" in stderr
+    dropped, refusal = stderr.splitlines()
+    assert (code, "drops data." in dropped, out.exists()) == (2, True, False)
+    assert "have different data; seed the function" in refusal
 
 
 def test_unreadable_sample_keeps_the_checkpoints(sites, hearsay):

@@ -55,7 +55,7 @@ def test_unusable_start(shell, small, whole_run, tmp_path):
             code, _, stderr = shell(*command, *given)
             assert code == 2, stderr
             assert reason in stderr
-            assert len(stderr.splitlines()) == 1 + ("data.kind=digits" in settings)  # it drops the sizes
+            assert sum("data.kind = digits drops" not in line for line in stderr.splitlines()) == 1
             assert not (tmp_path / "run").exists()
 
 
