@@ -98,11 +98,10 @@ class Section(Documented):
 
     def refusals(self) -> list[Refusal]:
         """Return the conflicts that validation refuses: those within sections, or else those between them."""
-        values = [
-            one for value in vars(self).values() for one in (value if type(value) is tuple else [value])
-        ]
-        inner = [refusal for one in values if isinstance(one, Section) for refusal in one.refusals()]
-        return inner or Refused(self._conflicts()).refusals
+        values = (getattr(self, name) for name in vars(self) if name in self.model_fields_set)  # defaults fit
+        parts = (one for value in values for one in (value if type(value) is tuple else [value]))
+        inner = [refusal for one in parts if isinstance(one, Section) for refusal in one.refusals()]
+        return inner or [Refusal(one) if isinstance(one, str) else one for one in self._conflicts()]
 
     def _conflicts(self) -> Iterator[Refusal | str]:
         """Yield an error message for each valid value that other settings rule out."""

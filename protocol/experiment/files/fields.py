@@ -55,7 +55,8 @@ def settings_in(
 
 def names_key(keys: Iterable[str], *wanted: str) -> bool:
     """Say whether keys contain one of the wanted keys or its section."""
-    return any(f"{key}.".startswith(f"{name}.") for name in keys for key in wanted)
+    prefixes = tuple([f"{name}." for name in keys])
+    return any(f"{key}.".startswith(prefixes) for key in wanted)
 
 
 def choices_of(annotation: object) -> list[str]:

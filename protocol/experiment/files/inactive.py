@@ -4,6 +4,7 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
+from operator import attrgetter
 from types import MappingProxyType
 from typing import TypeAlias
 
@@ -176,16 +177,21 @@ def without_inactive(experiment: Experiment) -> Experiment:
     return Experiment.restore(nested(settings | reset))
 
 
-def flat(section: BaseModel, prefix: str = "", declared: type[BaseModel] | None = None) -> dict[str, object]:
-    """Return the value of every dotted key of an experiment; a subclass of a section adds no setting."""
-    settings: dict[str, object] = {}
-    for name, field in (declared or type(section)).model_fields.items():
-        value = getattr(section, name)
-        if isinstance(value, Section) and isinstance(field.annotation, type):
-            settings |= flat(value, f"{prefix}{name}.", field.annotation)
+def _keys(section: type[BaseModel], prefix: str = "") -> Iterator[str]:
+    for name, field in section.model_fields.items():
+        if isinstance(field.default, Section) and isinstance(field.annotation, type):
+            yield from _keys(field.annotation, f"{prefix}{name}.")
         else:
-            settings[f"{prefix}{name}"] = value
-    return settings
+            yield prefix + name
+
+
+_KEYS = tuple(_keys(Experiment))
+_read_all = attrgetter(*_KEYS)
+
+
+def flat(experiment: BaseModel) -> dict[str, object]:
+    """Return the value of every dotted key of an experiment; a subclass of a section adds no setting."""
+    return dict(zip(_KEYS, _read_all(experiment), strict=True))
 
 
 @cache

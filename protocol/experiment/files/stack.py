@@ -77,8 +77,8 @@ class Stack:
 
     def is_below(self, key: str, rank: Rank) -> bool:
         """Return whether no layer of this rank or a higher one sets a key, or its whole section."""
-        sections = [section for section, its in self.sections.items() if its >= rank]
-        return not names_key(sections, key) and (key not in self.settings or self.settings[key].rank < rank)
+        is_replaced = any(its >= rank and names_key([one], key) for one, its in self.sections.items())
+        return not is_replaced and (key not in self.settings or self.settings[key].rank < rank)
 
     def drop(self, key: str, causes: Mapping[str, object]) -> None:
         """Remove a setting because of others, and remember it if it was a choice of the user."""

@@ -12,7 +12,7 @@ from hearsay.link_curves.point import measure_point
 from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
 from protocol.errors import BadInput
-from protocol.experiment.files.toml_file import with_overrides
+from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.sections.radio import Radio
 from protocol.link.airtime import HEADER_BITS
 from protocol.link.channel import frame_layout
