@@ -5,6 +5,7 @@ No rule may depend on the samples, which a coordinator cannot read under Compose
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from math import ceil
 from typing import NamedTuple
 
 from protocol.experiment.base.custom_component import is_custom
@@ -111,6 +112,12 @@ _ADAMW_RATE = Computed(
 )
 
 
+_ROUND_STEPS = Computed(
+    "20, or 80 divided by `devices` if that is more",  # fewer devices would see too few rows in a run
+    lambda experiment: max(MAX_ROUND_STEPS, ceil(4 * MAX_ROUND_STEPS / experiment.devices)),
+)
+
+
 def _draws_test_set(experiment: Experiment, choices: Choices) -> bool:
     return not (experiment.data.test or experiment.data.test_file) and choices.is_open("data.test_by")
 
@@ -171,7 +178,7 @@ RULES = (
     Rule(
         "`training.local_epochs` is from this table",
         lambda _, choices: "training.local_epochs" in choices.chosen,
-        {"training.max_round_steps": MAX_ROUND_STEPS},
+        {"training.max_round_steps": _ROUND_STEPS},
         since=Release(0, 12),
     ),
     Rule(

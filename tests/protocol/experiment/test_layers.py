@@ -238,6 +238,7 @@ def test_a_round_on_a_table_is_one_epoch_but_at_most_20_steps():
         return load(replace(read_experiment(TomlText(TABLE)), begun_by=begun_by), overrides).training
 
     assert [training().steps_per_round(rows) for rows in (65, 64 * 20, 10**6)] == [2, 20, 20]
+    assert training("devices=2").steps_per_round(10**6) == 40
     assert sampling_rate(training(), 6400) == 0.01
     assert training("training.local_epochs=1").steps_per_round(6400) == 100
     assert training(begun_by=Release(0, 11)).steps_per_round(6400) == 100
