@@ -105,7 +105,7 @@ class Draft:
             # Skip the causes that would still leave the setting without effect after they have given way.
             implied = _implied(Stack({key: setting}), self._source)
             instead = {**defaults(), **FALLBACKS, **{name: one.value for name, one in implied.items()}}
-            values = {**defaults(), **self.effective.values}
+            values = {**instead, **self.effective.values}
             after = {one: find_inactive(values | {one: instead[one]}, _field(key)) for one in found.causes}
             yield [cause for cause, still in after.items() if not still or cause not in still.causes]
         yield from (refusal.keys for refusal in self.refusals)

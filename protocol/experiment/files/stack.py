@@ -86,7 +86,7 @@ class Stack:
         is_chosen = setting.is_written and not is_equal(setting.value, defaults().get(key))
         if setting.origin.by == METHOD and setting.rank is Rank.FILE:
             is_chosen = key not in self.optional and not is_default(key, setting.value)
-        if is_chosen:
+        if is_chosen and causes:  # without causes, it is the default of an earlier release
             self.dropped[key] = Drop(setting, causes)
 
     def overruling(self, setting: Setting, keys: Iterable[str]) -> dict[str, object]:

@@ -138,6 +138,12 @@ def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_fil
             | {"aggregation.final_average": False, "validation.verdict": False, "radio.kind": "digital"}
             | {"runtime.clock": "virtual", "device.cycles_per_sample": "auto"},
         ),
+        (
+            "sites",
+            {"mobility.pause_s": 3},
+            {"mobility.kind": "random_waypoint", "radio.kind": "digital"}
+            | {"runtime.clock": "virtual", "device.cycles_per_sample": "auto"},
+        ),
         ("classes", {"aggregation.overlap_steps": 4}, {"training.local_steps": 5}),
         ("classes", {"graph.sleep_share": 0.2}, NO_VALIDATION),
         ("classes", {"budget.joules": 5}, NO_VALIDATION | {"aggregation.final_average": False}),
