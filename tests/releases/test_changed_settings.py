@@ -19,7 +19,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import options_of
 from protocol.experiment.files.inactive import defaults
 from protocol.experiment.files.toml_file import by_content, dump, load
-from protocol.stored.begun import as_begun, read_study
+from protocol.stored.begun import Study, as_begun, read_study, record_study
 from protocol.stored.formats.settings import (
     FORMER_DEFAULTS,
     RELEASE,
@@ -262,3 +262,19 @@ def test_new_key_takes_no_option_away(write, tmp_path, function, line, options, 
     assert options_of(experiment, "training") == options
     assert (experiment.training.local_epochs == 2) is is_setting
     assert load(write(dump(experiment))) == experiment == stored_experiment(tmp_path)
+
+
+def test_the_two_files_of_release_11_become_one_record(tmp_path):
+    (tmp_path / "tuning").mkdir()
+    (tmp_path / ".begun-by").write_text("0.9\n")
+    (tmp_path / "tuning/.tuned-on").write_text("validation")
+    record_study(tmp_path)
+    for file in (".begun-by", "tuning/.tuned-on"):
+        (tmp_path / file).unlink()
+    assert (
+        read_study(tmp_path)
+        == read_study(tmp_path / "tuning")
+        == Study(begun_by=(0, 9), tuned_on="validation")
+    )
+    record_study(tmp_path / "tuning", "test")
+    assert read_study(tmp_path) == Study(begun_by=(0, 9), tuned_on="test")

@@ -4,6 +4,9 @@ import json
 
 from coordinator.results.log.events import Ended
 from hearsay.dashboard.html_file import embedded
+from protocol.experiment.files.origins import ORIGINS, dump_origins
+from protocol.experiment.files.toml_file import load
+from protocol.experiment.files.toml_text import TomlText
 from tests.support.logs import STARTED
 from tests.support.pages import shown, write_run
 
@@ -67,3 +70,14 @@ def test_no_secrets(tmp_path):
     assert b"90210" not in text
     values = {row["name"]: row["value"] for row in json.loads(text)["runs"]["a"]["settings"]}
     assert (values["model.api_key"], values["model.layers"]) == ("(hidden)", "97")
+
+
+def test_the_method_and_the_origins_are_shown(tmp_path):
+    (tmp_path / "my-radio.toml").write_text("radio.tx_power_dbm = 3")
+    file = TomlText('devices = 3\nmethod = "choco"')
+    write_run(tmp_path, [STARTED], radio={"kind": "ideal"})
+    (tmp_path / ORIGINS).write_text(dump_origins(load(file, [f"radio.profile={tmp_path}/my-radio.toml"])))
+    rows = [(row["name"], row["value"], row.get("origin")) for row in shown(tmp_path)["settings"]]
+    assert rows[:2] == [("method", "choco", "line 2"), ("radio.profile", "my-radio.toml", "override")]
+    assert ("devices", "3", "line 1") in rows
+    assert str(tmp_path) not in (tmp_path / ORIGINS).read_text()
