@@ -120,10 +120,10 @@ def _points(sweep: Path) -> dict[Path, StudyRun]:
 def _read(run: StudyRun, stored: Mapping[str, JsonValue]) -> StudyRun:
     """Return a run with the contents of its folder."""
     settings = {key: to_cell(value) for key, value in stored.items()}
-    for name, stage in earlier_stages(run.folder).items():  # no mean may mix runs that differ only there
+    for title, stage in earlier_stages(run.folder).items():  # no mean may mix runs that differ only there
         for key, value in settings_of_runs([stage])[stage].items():
             if value != stored.get(key) and key not in ("name", "model.start_from", "task.teacher"):
-                settings[f"stage.{name}.{key}"] = to_cell(value)
+                settings[f"stage.{title}.{key}"] = to_cell(value)
     if compared := _OF_COMPARE.fullmatch(run.folder.name):
         settings["name"] = compared[1]
     copies = [file for name in COPIES.values() for file in run.folder.glob(f"{name}*")]
