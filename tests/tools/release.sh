@@ -8,10 +8,11 @@ cd "$(dirname "$0")/../.."
 parts='engines-ray, engines-slurm  real clusters on this host
 images      the container tests that CI omits
 tests-1..15 by share, the other tests that CI omits or may skip: studies, optional packages, real GPUs
+laws-1..4   the seeds of tests/laws that CI omits, 50 in each
 versions    make test-versions
 simulate    make simulate
 chaos-1..4  the plans of make chaos, 60 in each'
-names=(engines-{ray,slurm} images tests-{1..15} versions simulate chaos-{1..4})
+names=(engines-{ray,slurm} images tests-{1..15} laws-{1..4} versions simulate chaos-{1..4})
 
 bin=$PWD/.venv/extras/bin
 progress=$(progress_folder)
@@ -59,6 +60,14 @@ part_tests() {
     install_network_programs
     make extras || return
     "${pytest[@]}" -m '(release or optional or gpu) and not engines and not docker' -p tests.tools.selection --share="$1" \
+        --ignore tests/laws --numprocesses logical --dist worksteal | tee -a "$log"
+}
+
+# All laws of a seed share its runs, so these parts divide the seeds instead of the files.
+part_laws() {
+    local PATH=$bin:$PWD/.venv/bin:$PATH
+    make extras || return
+    "${pytest[@]}" -m 'release or optional' -k "$(seq -f '[%g]' -s ' or ' $((50 * $1 - 50)) $((50 * $1 - 1)))" tests/laws \
         --numprocesses logical --dist worksteal | tee -a "$log"
 }
 
