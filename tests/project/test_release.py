@@ -15,7 +15,11 @@ from tests.tools.chaos import __main__ as chaos
 from tests.tools.shares import SHARES_OF_FILES, share_of
 from tests.tools.skips import MARKERS, VARIABLE
 
-TESTS = [*(f"tests-{share}" for share in SHARES_OF_FILES), *(f"laws-{number}" for number in range(1, 5))]
+TESTS = [
+    *(f"tests-{share}" for share in SHARES_OF_FILES),
+    "guides",
+    *(f"laws-{number}" for number in range(1, 5)),
+]
 CHAOS = [f"chaos-{number}" for number in range(1, 5)]
 ENGINES = ["engines-ray", "engines-slurm"]
 PARTS = [*ENGINES, "images", *TESTS, "versions", "simulate", *CHAOS]

@@ -8,11 +8,12 @@ cd "$(dirname "$0")/../.."
 parts='engines-ray, engines-slurm  real clusters on this host
 images      the container tests that CI omits
 tests-1..15 by share, the other tests that CI omits or may skip: studies, optional packages, real GPUs
+guides      the guides with their slow commands
 laws-1..4   the seeds of tests/laws that CI omits, 50 in each
 versions    make test-versions
 simulate    make simulate
 chaos-1..4  the plans of make chaos, 60 in each'
-names=(engines-{ray,slurm} images tests-{1..15} laws-{1..4} versions simulate chaos-{1..4})
+names=(engines-{ray,slurm} images tests-{1..15} guides laws-{1..4} versions simulate chaos-{1..4})
 
 bin=$PWD/.venv/extras/bin
 progress=$(progress_folder)
@@ -52,23 +53,30 @@ part_images() {
     "${engine[@]}" "$PWD/.venv/bin/pytest" "${options[@]}" -m "$markers" $(files_with docker) | tee -a "$log"
 }
 
-part_tests() {
+run_with_extras() {
     local PATH=$bin:$PWD/.venv/bin:$PATH
     kpsewhich booktabs.sty >/dev/null 2>&1 || install texlive-latex-recommended
     command -v pdftotext >/dev/null || install poppler-utils
     command -v "${HEARSAY_CHROMIUM:-chromium-headless-shell}" >/dev/null || install chromium-headless-shell fonts-liberation
     install_network_programs
     make extras || return
-    "${pytest[@]}" -m '(release or optional or gpu) and not engines and not docker' -p tests.tools.selection --share="$1" \
-        --ignore tests/laws --numprocesses logical --dist worksteal | tee -a "$log"
+    "${pytest[@]}" -m '(release or optional or gpu) and not engines and not docker' "$@" \
+        --numprocesses logical --dist worksteal | tee -a "$log"
+}
+
+guides=tests/project/test_guides.py::test_guide_with_its_slow_commands
+
+part_tests() {
+    run_with_extras -p tests.tools.selection --share="$1" --ignore tests/laws --deselect "$guides"
+}
+
+part_guides() {
+    run_with_extras "$guides"
 }
 
 # All laws of a seed share its runs, so these parts divide the seeds instead of the files.
 part_laws() {
-    local PATH=$bin:$PWD/.venv/bin:$PATH
-    make extras || return
-    "${pytest[@]}" -m 'release or optional' -k "$(seq -f '[%g]' -s ' or ' $((50 * $1 - 50)) $((50 * $1 - 1)))" tests/laws \
-        --numprocesses logical --dist worksteal | tee -a "$log"
+    run_with_extras -k "$(seq -f '[%g]' -s ' or ' $((50 * $1 - 50)) $((50 * $1 - 1)))" tests/laws
 }
 
 part_versions() {
