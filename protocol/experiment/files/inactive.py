@@ -190,7 +190,7 @@ _read_all = attrgetter(*_KEYS)
 
 
 def flat(experiment: BaseModel) -> dict[str, object]:
-    """Return the value of every dotted key of an experiment; a subclass of a section adds no setting."""
+    """Return all settings of an experiment as a dict with dotted keys, such as `radio.snr_db`."""
     return dict(zip(_KEYS, _read_all(experiment), strict=True))
 
 
