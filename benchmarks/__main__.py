@@ -22,8 +22,8 @@ PROGRAMS = (
     *("page", "scripts", "peers", "workers", "metered", "checks", "memory", "diloco", "secure_sum"),
     *("studies", "paced", "cross_device", "private_step", "commands"),
 )
-ON_REQUEST = ("networks",)
-"""It needs root, and a program that is not part of the repository."""
+ON_REQUEST = ("networks", "gpu")
+"""The first needs root and a program that is not part of the repository, and the second a GPU."""
 
 
 def main() -> None:

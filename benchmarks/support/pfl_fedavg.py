@@ -1,5 +1,7 @@
-"""The FedAvg of an experiment file of `benchmarks.cross_device` in pfl; prints the final accuracy as JSON.
+"""The FedAvg of an experiment file of `benchmarks.cross_device` in pfl.
 
+It prints JSON with the final accuracy and the median time of a round. It computes on a GPU if
+`resources.gpus` is `all`.
 It runs in the peers' environment, in the folder that has the models, and imports nothing of Hearsay.
 """
 
@@ -10,6 +12,7 @@ import json
 import runpy
 import tomllib
 from pathlib import Path
+from time import perf_counter
 
 import numpy as np
 import torch
@@ -54,6 +57,7 @@ class Evaluation(TrainingProcessCallback):  # type: ignore[misc]
         self._batches = list(zip(torch.split(x, TEST_BATCH), torch.split(y, TEST_BATCH), strict=True))
         self._rounds = rounds
         self.accuracy = 0.0
+        self.ends_wall_s: list[float] = []
 
     @torch.no_grad()
     def after_central_iteration(self, *_results: object, central_iteration: int) -> tuple[bool, Metrics]:
@@ -62,6 +66,9 @@ class Evaluation(TrainingProcessCallback):  # type: ignore[misc]
             self._network.eval()
             hits = torch.cat([self._network(x).argmax(1) == y for x, y in self._batches])
             self.accuracy = hits.float().mean().item()
+        if torch.cuda.is_initialized():  # type: ignore[no-untyped-call]
+            torch.cuda.synchronize()
+        self.ends_wall_s.append(perf_counter())
         return False, Metrics()
 
 
@@ -90,16 +97,18 @@ def main() -> None:
 
     rows = np.load(args.rows)
     num_clients, size = rows["clients"].shape
-    x, y = read_images(args.images, "train", rows["clients"].ravel())
+    processor = "cuda" if settings.get("resources", {}).get("gpus") == "all" else "cpu"
+    x, y = (one.to(processor) for one in read_images(args.images, "train", rows["clients"].ravel()))
+    test_x, test_y = (one.to(processor) for one in read_images(args.images, "t10k", rows["test"]))
 
     def client(number: int) -> Dataset:
         own = slice(number * size, (number + 1) * size)
         return Dataset((x[own], y[own]), user_id=str(number))
 
     module, _, function = settings["model"]["kind"].partition(":")
-    model = Classifier(runpy.run_path(f"{module}.py")[function]())
+    model = Classifier(runpy.run_path(f"{module}.py")[function]()).to(processor)
     evaluated = {*range(0, num_rounds, training["evaluate_every"]), num_rounds}
-    evaluation = Evaluation(model.network, *read_images(args.images, "t10k", rows["test"]), evaluated)
+    evaluation = Evaluation(model.network, test_x, test_y, evaluated)
     clients = FederatedDataset(client, get_user_sampler("random", list(range(num_clients))))
     asyncio.set_event_loop(asyncio.new_event_loop())  # pfl expects one, which Python no longer creates
     FederatedAveraging().run(
@@ -120,7 +129,8 @@ def main() -> None:
         callbacks=[evaluation],
     )
     torch.save(model.state_dict(), args.out / "model.pt")
-    print(json.dumps({"score_mean": evaluation.accuracy}))
+    round_wall_s = float(np.median(np.diff(evaluation.ends_wall_s)))
+    print(json.dumps({"score_mean": evaluation.accuracy, "round_wall_s_p50": round_wall_s}))
 
 
 if __name__ == "__main__":

@@ -1,13 +1,15 @@
 """An experiment of `benchmarks.commands` as a plain PyTorch script: a loop over a ring, without a radio.
 
-It prints the mean accuracy as JSON, and the CPU time of building the network, which imports Hearsay.
+It prints JSON with the mean accuracy, the median time of a round, and the CPU time of building the network,
+which imports Hearsay. It computes on a GPU if `resources.gpus` is `all`, with torch's default precision.
 """
 
 import json
 import sys
 import tomllib
 from pathlib import Path
-from time import process_time
+from statistics import median
+from time import perf_counter, process_time
 from typing import Any
 
 import numpy as np
@@ -56,21 +58,32 @@ def main(experiment: Path, images: Path) -> None:
     began_s = process_time()
     net = network(settings["model"], tuple(data.x.shape[1:]))
     uncharged_s = process_time() - began_s
+    is_on_gpu = settings.get("resources", {}).get("gpus") == "all"
+    if is_on_gpu:
+        net.cuda()
+        tensors = (one.cuda() for one in (data.x, data.y, data.test_x, data.test_y))
+        data = Data(*tensors, shares=[share.cuda() for share in data.shares])
 
     models = parameters_to_vector(net.parameters()).detach().repeat(num_devices, 1)
     kind = torch.optim.AdamW if training.get("optimiser") == "adamw" else torch.optim.SGD
     optimisers = [kind(net.parameters(), training["learning_rate"]) for _ in models]
     batches_shape = (training["local_steps"], training["batch_size"])
+    rounds_wall_s = []
     for _ in range(settings["rounds"]):
+        began_wall_s = perf_counter()
         for model, share, optimiser in zip(models, data.shares, optimisers, strict=True):
             vector_to_parameters(model, net.parameters())  # as views, so the steps change `models`
-            for rows in share[torch.randint(len(share), batches_shape)]:
+            for rows in share[torch.randint(len(share), batches_shape, device=share.device)]:
                 optimiser.zero_grad()
                 cross_entropy(net(data.x[rows]), data.y[rows]).backward()  # type: ignore[no-untyped-call]
                 optimiser.step()
         models = (models + models.roll(1, 0) + models.roll(-1, 0)) / 3
+        if is_on_gpu:
+            torch.cuda.synchronize()
+        rounds_wall_s.append(perf_counter() - began_wall_s)
     accuracies = [evaluate(net, model, data, EVALUATION_BATCH)[0] for model in models]
-    print(json.dumps({"score_mean": float(np.mean(accuracies)), "uncharged_s": uncharged_s}))
+    times = {"round_wall_s_p50": median(rounds_wall_s), "uncharged_s": uncharged_s}
+    print(json.dumps({"score_mean": float(np.mean(accuracies)), **times}))
 
 
 if __name__ == "__main__":

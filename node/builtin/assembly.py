@@ -34,6 +34,7 @@ from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import PrivateSteps, private_steps
 from node.learning.slowdown import SlowdownMeter
 from node.learning.source import Share, subset
+from node.learning.step_graphs import StepGraphs
 from node.learning.supervised import Supervised, reports_progress
 from node.learning.task import Task
 from node.learning.training import HeadStart, Trainer
@@ -51,6 +52,7 @@ from node.validation.best_round import BestRound
 from node.validation.personal import PersonalModels, remove_verdict
 from node.workloads.data.datasets import forget_data
 from node.workloads.image_layout import takes_channels_last
+from node.workloads.replayable import may_replay_steps
 from node.workloads.tasks import create_task, introduce, score_of
 from node.workloads.trained import build_model, build_untrained, find_custom_components
 from node.workloads.trial import try_step
@@ -291,6 +293,12 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
         exchanging = without_globals
     if experiment.overlap_steps:
         learner.trainer.head_start = HeadStart(torch.empty_like(learner.model.x))
+    if learner.model.x.is_cuda and may_replay_steps(experiment, learner.model.module):
+        learner.trainer.graphs = StepGraphs(
+            learner.model.module,
+            is_requested=experiment.resources.cuda_graphs == "always",
+            on_queued=participant.averager.pass_turn,
+        )
     training = _create_training(participant, learner)
     final_model = _create_final_model(participant, learner, exchanging)
     checkpoints = _create_checkpoints(participant, training, final_model)

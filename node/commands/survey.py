@@ -7,7 +7,6 @@ from math import prod
 
 import torch
 import torch.distributed as dist
-from torch.autograd.graph import saved_tensors_hooks
 from torch.cuda import nccl
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
@@ -15,6 +14,7 @@ from node.aggregation.methods.custom import with_declared_method
 from node.builtin.assembly import prepare_custom_components
 from node.host.gpu_trial import why_no_gpus
 from node.learning.inputs import Inputs, forward
+from node.learning.model.activations import saved_activations
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.modes import lone_sample
 from node.workloads.data.datasets import DeviceData, is_local, open_all, open_data
@@ -143,18 +143,9 @@ def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Surv
 
 def activation_bytes(model: FlatModel, sample: Inputs) -> int:
     """Return the bytes that autograd keeps of a sample for the backward pass, parameters excluded."""
-    own = {p.untyped_storage().data_ptr() for p in model.module.parameters()}
-    kept = dict[int, torch.UntypedStorage]()
-
-    def keep(tensor: torch.Tensor) -> torch.Tensor:
-        storage = tensor.untyped_storage()
-        if storage.data_ptr() not in own:
-            kept[storage.data_ptr()] = storage  # kept alive, so that no address is reused
-        return tensor
-
-    with lone_sample(model.module), saved_tensors_hooks(keep, lambda tensor: tensor):
+    with lone_sample(model.module), saved_activations(model.module) as activations:
         forward(model.module, sample)
-    return sum(storage.nbytes() for storage in kept.values())
+    return sum(activations.values())
 
 
 def _gpu_activation_bytes(samples: _Samples) -> int:

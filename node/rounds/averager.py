@@ -240,14 +240,15 @@ class Averager:
         self._tell_method(learned)
         call = RESYNC_CALL if self.resync else ROUND_CALL if self.secure else 0
         self.collective.reducer.move_to(Position(round_ + 1, call))
-        self._pass_turn()
+        self.pass_turn()
         sources = self.radio.sources
         if not sources.has_server:
             self._unmixed = sources.checksum(self.model.x)
             if learned.trained and learned.trained.local_steps:
                 sources.add_training()
 
-    def _pass_turn(self) -> None:
+    def pass_turn(self) -> None:
+        """Let the other devices of this worker run; their time counts as a wait."""
         if not self._is_idle:
             self.watch.set_aside("wait", pass_turn())
 
@@ -264,7 +265,7 @@ class Averager:
         self._before = None  # frees the copy before the next training
         if not self.radio.sources.has_effect:
             self._observe_effect()
-        self._pass_turn()
+        self.pass_turn()
         self.heartbeats.begin(round_ + 1)
         if self.radio.battery:
             self.radio.battery.end_round(round_, self.radio.ledger)

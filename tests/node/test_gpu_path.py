@@ -194,6 +194,28 @@ def test_run_on_real_gpu_is_reproducible(whole_run, settings):
 
 
 @pytest.mark.gpu
+@pytest.mark.processes
+@needs_gpus(1)
+@pytest.mark.parametrize(
+    "settings",
+    [
+        ("method=exact_diffusion", "training.schedule=cosine", "validation.fraction=0.2"),
+        ("method=scaffold", "training.momentum=0.5"),
+        ("method=fedavg", "data.clients=12", "training.optimiser=adamw", "training.learning_rate=0.001"),
+        ("aggregation.overlap_steps=1",),
+    ],
+    ids=["correction", "scaffold", "clients", "overlap"],
+)
+def test_graphs_in_workers_and_processes_equal_ordinary_steps(whole_run, settings):
+    settings = (*settings, "training.local_steps=3", "resources.gpus=[0]")
+    ordinary = whole_run(*settings, "resources.cuda_graphs=never").parameters()
+    for size in (1, 4):
+        replayed = whole_run(*settings, f"resources.devices_per_process={size}").parameters()
+        assert replayed.keys() == ordinary.keys()
+        assert all(np.array_equal(replayed[name], x) for name, x in ordinary.items())
+
+
+@pytest.mark.gpu
 @needs_gpus(1)
 @pytest.mark.parametrize("kind", ["float32", "float16", "int8", "fp8"])
 def test_codec_on_real_gpu(kind):

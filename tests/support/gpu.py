@@ -305,6 +305,8 @@ def install(patch):
         patch.setattr(torch.cuda, name, function)
     patch.setattr(torch.utils.dlpack, "from_dlpack", from_dlpack)
     patch.setattr(dist, "ProcessGroupNCCL", Nccl, raising=False)
+    # A graph includes the backward pass, which only host CUDA sees.
+    patch.setattr("node.builtin.assembly.StepGraphs", lambda *_, **__: None)
 
 
 def _as_state(state):

@@ -11,6 +11,11 @@ from protocol.experiment.base.section import OrAuto, Section
 FASTER_PRECISIONS = (
     'GPUs compute in reproducible float32; training.precision = "bfloat16" or "tf32" is faster'
 )
+STREAMS_PER_WORKER = 8
+"""The devices of a worker that compute side by side on a GPU. By default, CUDA runs no more streams at once."""
+MAX_GRAPH_ACTIVATION_BYTES = 2**28
+"""The largest activations of a batch that get a CUDA graph by default. Each stream keeps them in memory, and
+larger steps are bound by arithmetic instead of launches."""
 
 
 def _list_or_word(value: object) -> str:
@@ -38,6 +43,13 @@ class Resources(Section):
     `[0, 1]`, requires the GPUs with these numbers."""
     devices_per_gpu: Annotated[int, Field(ge=0, le=4096), When("gpus != none")] = 0
     """Maximum devices per GPU. 0 allows as many as its memory holds."""
+    cuda_graphs: Annotated[
+        Literal["auto", "always", "never"], When("gpus != none", "training.loop != script")
+    ] = "auto"
+    """Whether the built-in trainer replays the forward and backward pass on a GPU as a CUDA graph, which is
+    faster and gives the same bits. `auto`: for small models that consist of built-in layers or torch's own,
+    with a built-in task and optimiser. `always`: also for your own code, whose Python then runs only for the
+    first two batches of each shape. Private runs take ordinary steps."""
     devices_per_process: OrAuto[Annotated[int, Field(ge=1, le=MAX_DEVICES)]] = 1
     """Number of devices that take turns in one worker process, where they share data and frozen weights.
     Results do not change. `auto`: one worker per core, but one to four per GPU, within the free memory; on

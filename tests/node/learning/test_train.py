@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 import node.learning.task
-import node.learning.training
+import node.host.turns
 import node.workloads.tasks
 from node.learning.model.flat_model import FlatModel
 from node.learning.task import Samples
@@ -165,11 +165,11 @@ def test_number_of_processed_samples(num_samples, batch_size, samples):
 def test_processor_time_of_thread(monkeypatch):
     """Other devices may compute in other threads of the process."""
     readings = iter([10.0, 10.75])
-    monkeypatch.setattr(node.learning.training, "thread_time", lambda: next(readings))
+    monkeypatch.setattr(node.host.turns, "thread_time", lambda: next(readings))
     trainer, _ = trainer_of(Training())
     assert trainer.local_sgd(2).processor_s == 0.75
     monkeypatch.undo()
-    assert node.learning.training.thread_time is time.thread_time
+    assert node.host.turns.thread_time is time.thread_time
     assert trainer_of(Training())[0].local_sgd(2).processor_s > 0
 
 

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import torch
 
 from tests.tools.host_cuda import MEMORY_BYTES, NUM_GPUS
+from tests.tools.host_cuda.graphs import GraphSafeGenerator, RecordedGraph, WaitReports
 from tests.tools.host_cuda.library import native
 
 SUCCESS = 0
@@ -58,7 +59,7 @@ class Driver:
         wrap.restype = ctypes.py_object
         wrap.argtypes = (ctypes.c_void_p,)
         generators = [wrap(native.default_generator(gpu)) for gpu in range(self._num_gpus)]
-        torch.cuda.default_generators = tuple(generators)
+        torch.cuda.default_generators = tuple(map(GraphSafeGenerator, generators))
 
     def exchange_device(self, gpu: int) -> int:
         """Select a GPU for this thread, and return the previous one. A negative number selects none."""
@@ -206,3 +207,8 @@ def _install_streams() -> None:
     torch.cuda.default_stream = Stream
     torch.cuda.set_stream = do_nothing
     torch.cuda.stream = nullcontext
+    torch.cuda.CUDAGraph = RecordedGraph
+    torch.cuda.graph_pool_handle = do_nothing
+    reports = WaitReports()
+    torch.cuda.get_sync_debug_mode = reports.get_mode
+    torch.cuda.set_sync_debug_mode = reports.set_mode

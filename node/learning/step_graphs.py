@@ -1,0 +1,202 @@
+"""Replays the forward and backward pass of local steps as CUDA graphs, with devices side by side on streams.
+
+A step of a small model takes longer to launch than to compute, and fills only a part of a GPU. A graph
+launches all its kernels at once, and the streams let the devices of a worker share the GPU. The optimiser
+stays outside the graph, so learning rates, corrections and the optimiser's state may change freely.
+"""
+# See docs/decisions/processes.md#cuda-graphs
+
+import warnings
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import chain
+
+import torch
+from torch import nn
+
+from node.host.turns import once
+from node.learning.inputs import leaves, map_tensors
+from node.learning.model.activations import saved_activations
+from node.learning.task import Samples
+from protocol.experiment.sections.resources import MAX_GRAPH_ACTIVATION_BYTES, STREAMS_PER_WORKER
+from protocol.host.notes import warn
+
+type Passes = Callable[[Samples], torch.Tensor]
+"""Runs the forward and backward pass of a batch, which sets the gradients, and returns the loss."""
+
+MAX_GRAPHS = 8
+"""The most graphs of one device. Each shape of a batch needs its own, and further ones take ordinary steps."""
+
+
+class _Lane:
+    """A CUDA stream, and what the graphs that run on it one after the other can share."""
+
+    def __init__(self, gpu: torch.device) -> None:
+        self.stream = torch.cuda.Stream(gpu)  # type: ignore[no-untyped-call]
+        self.memory_pool = torch.cuda.graph_pool_handle()
+        self.graphs: list[torch.cuda.CUDAGraph] = []
+        """All graphs stay alive, since destroying one can free the cuBLAS workspace of the others."""
+        self._default_generator = torch.cuda.default_generators[gpu.index]
+        # Graphs that share a generator may also share the tensors with its seed and offset.
+        self._generator = self._default_generator.clone_state()
+
+    @contextmanager
+    def selected(self) -> Iterator[None]:
+        """Queue kernels on this stream, after all earlier ones, and with the usual random numbers."""
+        default = self._default_generator
+        usual = default.graphsafe_get_state()
+        self._generator.set_state(default.get_state())
+        default.graphsafe_set_state(self._generator)
+        self.stream.wait_stream(torch.cuda.current_stream())
+        try:
+            with torch.cuda.stream(self.stream):
+                yield
+        finally:
+            default.graphsafe_set_state(usual)
+            default.set_state(self._generator.get_state())
+
+
+class _Lanes:
+    """The lanes of a worker, which its devices get in turn."""
+
+    def __init__(self) -> None:
+        self._of_devices: dict[torch.device, list[_Lane]] = {}
+
+    def take(self, gpu: torch.device) -> _Lane:
+        taken = self._of_devices.setdefault(gpu, [])
+        taken.append(_Lane(gpu) if len(taken) < STREAMS_PER_WORKER else taken[-STREAMS_PER_WORKER])
+        return taken[-1]
+
+
+@dataclass(frozen=True)
+class _Graph:
+    """The captured passes for one shape of a batch, with the tensors that they read and write."""
+
+    cuda_graph: torch.cuda.CUDAGraph
+    inputs: list[torch.Tensor]
+    loss: torch.Tensor
+    gradients: list[torch.Tensor | None]
+
+
+class StepGraphs:
+    """Computes the gradients of one device. The first batch of a shape is tried, and the second is captured.
+
+    Args:
+        module: The device's model, on a GPU.
+        is_requested: Whether the user has asked for graphs, so that large steps get them, too.
+        on_queued: Is called when all steps of a round are queued, and before anything waits for them.
+    """
+
+    def __init__(self, module: nn.Module, *, is_requested: bool, on_queued: Callable[[], None]) -> None:
+        self._module = module
+        self._parameters = list(module.parameters())
+        self._is_requested = is_requested
+        self._on_queued = on_queued
+        self._lane = once(_Lanes).take(self._parameters[0].device)
+        self._graphs: dict[Hashable, _Graph] = {}
+        self._tried: set[Hashable] = set()
+        self._gradients: dict[nn.Parameter, torch.Tensor] = {}
+        """All graphs write these, so that they keep nothing else in the memory pool between two steps."""
+        self._addresses: tuple[int, ...] = ()
+        """Those of the model's tensors while steps are queued, and otherwise empty."""
+        self._has_given_up = False
+
+    @contextmanager
+    def queueing(self) -> Iterator[None]:
+        """Enclose the local steps of a round. Afterwards, their results can be used as usual."""
+        if self._has_given_up:
+            yield
+            return
+        self._addresses = tuple(one.data_ptr() for one in chain(self._parameters, self._module.buffers()))
+        try:
+            with self._lane.selected():
+                yield
+        except BaseException:
+            torch.cuda.current_stream().wait_stream(self._lane.stream)
+            raise
+        finally:
+            self._addresses = ()
+        end = self._lane.stream.record_event()  # the steps of later devices may follow, and are not awaited
+        if self._has_given_up:
+            torch.cuda.empty_cache()  # or the stream would keep the memory of its activations
+        else:
+            self._on_queued()
+        torch.cuda.current_stream().wait_event(end)
+
+    def run(self, passes: Passes, batch: Samples) -> torch.Tensor:
+        """Have the effect of `passes(batch)`, and return its result."""
+        inputs = leaves(tuple(batch))
+        if self._has_given_up or not self._addresses or not all(type(one) is torch.Tensor for one in inputs):
+            return passes(batch)
+        key = (self._addresses, *((one.shape, one.stride(), one.dtype) for one in inputs))
+        if (graph := self._graphs.get(key)) is None:
+            if len(self._graphs) == MAX_GRAPHS:
+                return passes(batch)
+            if key not in self._tried:  # libraries choose their kernels and allocate workspaces meanwhile
+                self._tried.add(key)
+                return self._try(passes, batch)
+            graph = self._graphs[key] = self._capture(passes, batch)
+        for fixed, one in zip(graph.inputs, inputs, strict=True):
+            fixed.copy_(one)
+        graph.cuda_graph.replay()
+        for p, gradient in zip(self._parameters, graph.gradients, strict=True):
+            p.grad = gradient
+        return graph.loss.clone()
+
+    def _try(self, passes: Passes, batch: Samples) -> torch.Tensor:
+        """Run the passes as usual, and give up graphs if these cannot capture them, or would gain nothing."""
+        with _waits_for_gpu() as waits, saved_activations(self._module) as activations:
+            loss = passes(batch)
+        obstacle = ""
+        if waits:
+            obstacle = "waits for the GPU, for example to read a number"
+        elif any(p.grad is not None and p.grad.layout != torch.strided for p in self._parameters):
+            obstacle = "has sparse gradients"
+        if obstacle and self._is_requested:
+            warn(f"resources.cuda_graphs has no effect, since a local step {obstacle}")
+        is_too_large = sum(activations.values()) > MAX_GRAPH_ACTIVATION_BYTES and not self._is_requested
+        self._has_given_up = bool(obstacle) or is_too_large
+        return loss
+
+    def _capture(self, passes: Passes, batch: Samples) -> _Graph:
+        """Record the passes without running them."""
+        if not self._gradients:
+            self._gradients = {p: torch.empty_like(p) for p in self._parameters if p.requires_grad}
+        fixed = Samples(*map_tensors(torch.clone, tuple(batch)))
+        cuda_graph = torch.cuda.CUDAGraph()
+        self._lane.graphs.append(cuda_graph)
+        try:
+            # Other threads, such as that of nccl, may use CUDA meanwhile.
+            cuda_graph.capture_begin(self._lane.memory_pool, capture_error_mode="thread_local")
+            try:
+                loss = passes(fixed)
+                found = {p: p.grad for p in self._parameters if p.grad is not None}
+                torch._foreach_copy_([self._gradients[p] for p in found], list(found.values()))
+            finally:
+                cuda_graph.capture_end()
+        except RuntimeError as error:
+            error.add_note("if its CUDA graph is the cause, set resources.cuda_graphs = never")
+            raise
+        gradients = [self._gradients[p] if p in found else None for p in self._parameters]
+        return _Graph(cuda_graph, leaves(tuple(fixed)), loss, gradients)
+
+
+@contextmanager
+def _waits_for_gpu() -> Iterator[list[warnings.WarningMessage]]:
+    """Yield a list that afterwards has torch's report of each call that has waited for the GPU."""
+    waits: list[warnings.WarningMessage] = []
+    mode = torch.cuda.get_sync_debug_mode()
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.filterwarnings("ignore", "Synchronization debug mode is a prototype")
+        warnings.filterwarnings("always", "called a synchronizing CUDA operation")
+        torch.cuda.set_sync_debug_mode("warn")
+        try:
+            yield waits
+        finally:
+            torch.cuda.set_sync_debug_mode(mode)
+    for one in caught:
+        if "synchronizing CUDA operation" in str(one.message):
+            waits.append(one)
+        else:
+            warnings.showwarning(one.message, one.category, one.filename, one.lineno)
