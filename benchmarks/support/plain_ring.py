@@ -61,8 +61,8 @@ def main(experiment: Path, images: Path) -> None:
     is_on_gpu = settings.get("resources", {}).get("gpus") == "all"
     if is_on_gpu:
         net.cuda()
-        tensors = (one.cuda() for one in (data.x, data.y, data.test_x, data.test_y))
-        data = Data(*tensors, shares=[share.cuda() for share in data.shares])
+        shares = [share.cuda() for share in data.shares]
+        data = Data(data.x.cuda(), data.y.cuda(), data.test_x.cuda(), data.test_y.cuda(), shares)
 
     models = parameters_to_vector(net.parameters()).detach().repeat(num_devices, 1)
     kind = torch.optim.AdamW if training.get("optimiser") == "adamw" else torch.optim.SGD

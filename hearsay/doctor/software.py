@@ -4,7 +4,9 @@ from math import inf
 from platform import python_version
 
 from coordinator.launch.resources.gpus import Seen
+from coordinator.launch.resources.host_share import WHOLE_HOST
 from coordinator.launch.resources.placement import Placement, candidates, capacity, place_run
+from coordinator.launch.resources.short_runs import FASTER_ON_CPU, is_faster_on_cpu
 from hearsay.doctor.facts import Folder, Package, Software
 from hearsay.doctor.finding import Finding, green, red, size, yellow
 from hearsay.doctor.launchers import INSTALLED
@@ -68,8 +70,13 @@ def data(experiment: Experiment, survey: Survey | None, folder: Folder | None) -
 
 
 def placement(experiment: Experiment, survey: Survey | None, seen: Seen) -> Placement | None:
-    """Return where `hearsay run` places the devices; None without GPUs or a survey. Raises BadInput."""
+    """Return where `hearsay run` places the devices; None if it tries no GPU, or without a survey.
+
+    Raises BadInput.
+    """
     chosen = candidates(experiment, seen if experiment.may_use_gpus else Seen())
+    if is_faster_on_cpu(experiment, survey, WHOLE_HOST.cores()):
+        return None
     return place_run(experiment, chosen, survey) if chosen and survey else None
 
 
@@ -105,7 +112,7 @@ def gpus(experiment: Experiment, survey: Survey | None, seen: Seen) -> Finding:
     elif placed and placed.warnings:
         remedy = placed.warnings[0]
     else:
-        return green("gpus", found, fits)
+        return green("gpus", found if placed else f"{found}; {FASTER_ON_CPU}", fits)
     return yellow("gpus", found, remedy, fits)
 
 

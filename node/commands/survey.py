@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from math import prod
 
 import torch
@@ -16,6 +17,7 @@ from node.host.gpu_trial import why_no_gpus
 from node.learning.inputs import Inputs, forward
 from node.learning.model.activations import saved_activations
 from node.learning.model.flat_model import FlatModel
+from node.learning.model.flops import count_flops
 from node.learning.model.modes import lone_sample
 from node.workloads.data.datasets import DeviceData, is_local, open_all, open_data
 from node.workloads.images.catalogue import IMAGE_SETS, NUM_CLASSES, ImageSet, Part
@@ -26,6 +28,7 @@ from node.workloads.language.solutions import example_tokens
 from node.workloads.models.build import build
 from node.workloads.pretrained.build import build_pretrained, nominal_sample
 from node.workloads.pretrained.hub import locate
+from node.workloads.replayable import may_replay_steps
 from node.workloads.tasks import create_task
 from node.workloads.trained import build_untrained
 from protocol.data.schema import Schema, agree
@@ -75,7 +78,14 @@ class _Samples:
             num_samples=self.of_each,
             num_test=self.num_test,
             torch_cuda=torch.version.cuda or "",
+            forward_flops=self._forward_flops() if torch.cuda.device_count() else 0.0,
         )
+
+    def _forward_flops(self) -> float:
+        # The counter does not work with all that a user's code does.
+        with suppress(Exception), lone_sample(self.model.module):
+            return count_flops(partial(forward, self.model.module, self.example))
+        return 0.0
 
     def activation_bytes(self) -> int:
         """Return the activations of the example, or 0 without one."""
@@ -127,6 +137,7 @@ def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Surv
         **dict(samples.sizes()),
         saves_frozen=samples.model.saves_frozen,
         gpu_activation_bytes=_gpu_activation_bytes(samples) if has_plain_attention else 0,
+        may_replay_steps=may_replay_steps(experiment, samples.model.module),
         data_folder=files.folder,
         data_found=files.found,
         data_missing=files.missing,

@@ -26,7 +26,7 @@ type Passes = Callable[[Samples], torch.Tensor]
 """Runs the forward and backward pass of a batch, which sets the gradients, and returns the loss."""
 
 MAX_GRAPHS = 8
-"""The most graphs of one device. Each shape of a batch needs its own, and further ones take ordinary steps."""
+"""The most graphs of one device. Each shape of a batch needs one, and further shapes take ordinary steps."""
 
 
 class _Lane:

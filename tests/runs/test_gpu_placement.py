@@ -8,6 +8,7 @@ import sys
 import pytest
 import torch
 
+from coordinator.launch.resources.short_runs import FASTER_ON_CPU
 from tests.support.gpu_host import needs_gpus
 from tests.support.runs import RUN_WALL_S, end_session, events
 
@@ -87,6 +88,15 @@ def test_devices_are_measured_and_placed(run, name):
     assert json.loads(stdout)["rounds"] == 2
 
 
+def test_auto_leaves_a_short_run_on_the_cpu(shell, tmp_path):
+    (tmp_path / "experiment.toml").write_text("devices = 2\nrounds = 2")
+    code, _, stderr = shell("run", tmp_path / "experiment.toml", "--no-figure", "--out", tmp_path / "run")
+    assert code == 0, stderr
+    assert FASTER_ON_CPU in stderr
+    [started] = events(tmp_path / "run", "started")
+    assert set(started["processors"]) == {"cpu"}
+
+
 def test_gpu_that_only_torch_sees(commands, tmp_path, monkeypatch):
     """As on a MIG slice, nvidia-smi cannot read its memory."""
     answer = (
@@ -95,7 +105,9 @@ def test_gpu_that_only_torch_sees(commands, tmp_path, monkeypatch):
     (tmp_path / "nvidia-smi").write_text(f"#!/bin/sh\necho '{answer}'\n")
     (tmp_path / "nvidia-smi").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    (tmp_path / "experiment.toml").write_text('devices = 2\nrounds = 1\nmodel.kind = "mlp"')
+    (tmp_path / "experiment.toml").write_text(
+        'devices = 2\nrounds = 1\nmodel.kind = "mlp"\nresources.gpus = "all"'
+    )
     process = commands.start("run", "experiment.toml", "--no-figure", "--out", "run", cwd=tmp_path)
     try:
         _, stderr = process.communicate(RUN_WALL_S)

@@ -305,6 +305,7 @@ def install(patch):
         patch.setattr(torch.cuda, name, function)
     patch.setattr(torch.utils.dlpack, "from_dlpack", from_dlpack)
     patch.setattr(dist, "ProcessGroupNCCL", Nccl, raising=False)
+    patch.setattr("coordinator.launch.resources.short_runs.GPU_START_WALL_S", 0)
     # A graph includes the backward pass, which only host CUDA sees.
     patch.setattr("node.builtin.assembly.StepGraphs", lambda *_, **__: None)
 

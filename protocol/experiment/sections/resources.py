@@ -12,7 +12,7 @@ FASTER_PRECISIONS = (
     'GPUs compute in reproducible float32; training.precision = "bfloat16" or "tf32" is faster'
 )
 STREAMS_PER_WORKER = 8
-"""The devices of a worker that compute side by side on a GPU. By default, CUDA runs no more streams at once."""
+"""The devices of a worker that compute side by side on a GPU. CUDA's default allows no more streams."""
 MAX_GRAPH_ACTIVATION_BYTES = 2**28
 """The largest activations of a batch that get a CUDA graph by default. Each stream keeps them in memory, and
 larger steps are bound by arithmetic instead of launches."""
@@ -38,9 +38,9 @@ class Resources(Section):
         ],
         Discriminator(_list_or_word),  # one error message, for a word or for a list, not for both
     ] = "auto"
-    """GPUs that devices may use. `auto`: GPUs if all devices fit, otherwise the CPU. `all`: GPUs, with an
-    error unless all devices fit, and a warning on a host without any. `none`: the CPU. A list, such as
-    `[0, 1]`, requires the GPUs with these numbers."""
+    """GPUs that devices may use. `auto`: GPUs if all devices fit, unless the CPU would finish the run before
+    they have started. `all`: GPUs, with an error unless all devices fit, and a warning on a host without any.
+    `none`: the CPU. A list, such as `[0, 1]`, requires the GPUs with these numbers."""
     devices_per_gpu: Annotated[int, Field(ge=0, le=4096), When("gpus != none")] = 0
     """Maximum devices per GPU. 0 allows as many as its memory holds."""
     cuda_graphs: Annotated[

@@ -27,6 +27,7 @@ from coordinator.launch.resources.placement import (
     without_gpus,
 )
 from coordinator.launch.resources.programs import Answer
+from coordinator.launch.resources.short_runs import is_faster_on_cpu
 from coordinator.launch.resources.workers import IN_WORKERS
 from node.commands.survey import survey, survey_for_placement
 from node.workloads.data.datasets import forget_data
@@ -462,8 +463,46 @@ def test_memory_from_a_survey():
     answer = survey(experiment)
     need, largest = need_of(experiment, answer), max(answer.num_samples)
     assert need.data_bytes == (largest + 20) * (7 * 4 + 8)
-    assert need.activations_bytes == ACTIVATIONS * min(32, largest) * 4 * 7
+    # An ordinary step, and its graph.
+    assert need.activations_bytes == 2 * ACTIVATIONS * min(32, largest) * 4 * 7
     assert answer.num_gpus == torch.cuda.device_count()
+
+
+@pytest.mark.parametrize(
+    ("size", "sample_bytes", "cuda_graphs", "num_batches"),
+    [(3, 1000, "auto", 6), (50, 1000, "auto", 16), (50, GIB, "auto", 1), (50, GIB, "always", 16)],
+)
+def test_each_stream_of_a_worker_keeps_activations(size, sample_bytes, cuda_graphs, num_batches):
+    experiment = run_of(50, cuda_graphs=cuda_graphs)
+    found = {"activation_bytes": sample_bytes, "num_samples": (1,) * 50}
+    ordinary = need_of(experiment, surveyed(**found), size)
+    replayed = need_of(experiment, surveyed(**found, may_replay_steps=True), size)
+    assert ordinary.activations_bytes == ACTIVATIONS * sample_bytes
+    assert replayed.activations_bytes == num_batches * ordinary.activations_bytes
+    assert replayed.context_bytes > ordinary.context_bytes
+
+
+@pytest.mark.parametrize(
+    ("changes", "cores", "forward_flops", "is_faster"),
+    [
+        ([], 2, 1e6, True),
+        (["rounds=10000"], 2, 1e6, False),
+        ([], 2, 1e8, False),
+        ([], 1, 5e6, False),
+        ([], 8, 5e6, True),
+        (["training.evaluate_every=1"], 8, 5e6, False),
+        (["resources.gpus=all"], 2, 1e6, False),
+        (["transport.kind=nccl", "radio.kind=ideal"], 2, 1e6, False),
+        ([], 2, 0.0, False),  # unknown
+    ],
+)
+def test_auto_prefers_the_cpu_for_short_runs(tmp_path, changes, cores, forward_flops, is_faster):
+    """Eight devices pass 3 * 16,000 samples in training, and 8 * 10,000 in their last evaluation."""
+    (tmp_path / "x.toml").write_text(
+        "devices = 8\nrounds = 20\ntraining = {local_steps = 5, batch_size = 20, evaluate_every = 0}"
+    )
+    sizes = surveyed(forward_flops=forward_flops, num_samples=(1000,) * 8, num_test=10_000)
+    assert is_faster_on_cpu(load(tmp_path / "x.toml", changes), sizes, cores) == is_faster
 
 
 def write_sites(folder, *num_rows):

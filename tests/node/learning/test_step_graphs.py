@@ -188,7 +188,8 @@ def test_sampled_clients_of_any_size():
 def test_tensors_that_were_replaced_get_new_graphs():
     def reload(device, round_):
         if round_ == 2:
-            device.replaced = list(device.model.state_dict()["local"].values())[0].detach()
+            # These keep the old memory, so that the new tensors have other addresses.
+            device.replaced = [one.detach() for one in device.model.state_dict()["local"].values()]
             device.model.load_state_dict(device.model.copy_state())
 
     assert both(network(), before_round=reload).num_passes == 4

@@ -7,8 +7,8 @@ import pytest
 import torch
 from torch import nn
 
-import node.learning.task
 import node.host.turns
+import node.learning.task
 import node.workloads.tasks
 from node.learning.model.flat_model import FlatModel
 from node.learning.task import Samples
