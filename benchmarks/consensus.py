@@ -33,7 +33,7 @@ from coordinator.results.figures.drawing import COLOURS, DASHES, INK, PALE, Dash
 from node.aggregation.create import create_aggregator
 from node.control.control import Control
 from node.host.stopwatch import Stopwatch
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.transport.zmq import ZmqTransport
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
@@ -212,7 +212,7 @@ def _live(
     )
     x = torch.zeros(NUM_VALUES)  # the copies start at zero, too
     layout, watch = frame_layout(experiment, NUM_VALUES), Stopwatch()
-    radio = RadioState(experiment, start, layout, device)
+    radio = DeviceRadio(experiment, start, layout, device)
     aggregator, *_ = create_aggregator(
         welcome, start, transport, radio, layout, x, SilentControl(), watch, can_gossip=lambda _: True
     )
@@ -224,7 +224,7 @@ def _live(
         aggregator.average(x, round_, DeviceStats(), contributes=True, is_last=False)
         xs.append(x.numpy().copy())
         tx_j += sum(heard.tx_j for heard in radio.tally().link_reports().values())
-    return np.array(xs), radio.air_s, tx_j
+    return np.array(xs), radio.meter.air_s, tx_j
 
 
 def draw(courses: dict[str, Curves], file: Path) -> None:

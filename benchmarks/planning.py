@@ -26,7 +26,7 @@ from coordinator.network.network import lay_out
 from coordinator.schedule.epochs import Epochs, Reports
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from node.learning.training import Trained
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.rounds.planner import Planner
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
@@ -165,7 +165,7 @@ def decision_s(experiment: Experiment) -> float:
             local_steps=1, mean_local_steps=1.0, exchange_j=0.1, exchange_air_s=1.0, waiting_air_s=0.0
         ),
     )
-    radio = RadioState(experiment, start, frame_layout(experiment, NUM_VALUES), 0)
+    radio = DeviceRadio(experiment, start, frame_layout(experiment, NUM_VALUES), 0)
     planner = Planner(experiment, radio, start.cost_estimate)
     spent_s = []
     for round_ in range(ROUNDS):

@@ -50,7 +50,7 @@ from node.radio.buckets import cut_frame
 from node.radio.codecs.codec import Codec
 from node.radio.create import allreduce_codec, create_link, gossip_codec, server_codecs
 from node.radio.phy import FrameFormat
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.transport.transport import Transport
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.attacks import attackers
@@ -93,7 +93,7 @@ def create_aggregator(
     welcome: Welcome,
     start: Start,
     transport: Transport,
-    radio: RadioState,
+    radio: DeviceRadio,
     layout: Layout,
     x: torch.Tensor,
     control: Supervisor,
@@ -155,7 +155,7 @@ class _Builder:
     welcome: Welcome
     start: Start
     transport: Transport
-    radio: RadioState
+    radio: DeviceRadio
     layout: Layout
     x: torch.Tensor
     control: Supervisor
@@ -280,7 +280,7 @@ class _Builder:
         chunks = gossip_buckets(experiment, layout, self.start.max_degree)
         bucket_bytes = tuple(chunk.layout.payload_bytes for chunk in chunks)
         variable_kinds = (Kind.PARAMETERS, Kind.ACK) if has_variable_messages(experiment) else ()
-        modulations = self.radio.grid.access.modulations
+        modulations = self.radio.links.grid.access.modulations
         peers = self._meet(PartFormat(sizes, layout, modulations, bucket_bytes, variable_kinds))
         membership, loop = self._connect(peers)
         return Connected.of(partial(self._digital, peers, loop, chunks, can_gossip), peers, membership)
@@ -339,7 +339,7 @@ class _Builder:
             mixer,
             buckets,
             self.aggregation,
-            grid=self.radio.grid,
+            grid=self.radio.links.grid,
             is_stalled=lambda: loop.is_stalled,
         )
 
@@ -361,7 +361,9 @@ class _Builder:
         if type(method) is WeightedMean and mixes_in_pieces(self.experiment, self.layout, self.x):
             return method, PiecewiseSum(self.layout, self.x)
         variable = has_variable_messages(self.experiment)
-        arrived = create_accumulator(method, self.layout, self.x, self.radio.row.weights, variable=variable)
+        arrived = create_accumulator(
+            method, self.layout, self.x, self.radio.links.row.weights, variable=variable
+        )
         return method, arrived
 
     def _meet(self, frames: PartFormat) -> Peers[SyncInbox]:
@@ -397,7 +399,7 @@ class _Builder:
         runtime = self.experiment.runtime
         membership = Membership(self.welcome, peers, self.transport, self.control)
         self.on_connected(membership)
-        self.radio.pacer.restart(self.start.resume.air_s if self.start.resume else 0.0)
+        self.radio.meter.pacer.restart(self.start.resume.air_s if self.start.resume else 0.0)
         # With gloo and nccl no device can continue alone: the transport keeps this deadline and ends the run.
         wait_wall_s = inf if self.experiment.transport.in_step else patience * runtime.liveness_wall_s
         loop = ExchangeLoop(

@@ -12,7 +12,7 @@ from node.host.stopwatch import Stopwatch
 from node.peers.inbox import Inbox, SyncInbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.transport.transport import Outlook, PeerLost
 from protocol.errors import RunError
 from protocol.experiment.sections.runtime import HEARTBEAT_WALL_S
@@ -40,7 +40,7 @@ class ExchangeLoop:
         self,
         peers: Peers[Inbox],
         membership: Membership,
-        radio: RadioState,
+        radio: DeviceRadio,
         control: NewsFeed,
         watch: Stopwatch,
         liveness_wall_s: float,
@@ -53,7 +53,7 @@ class ExchangeLoop:
         self._radio = radio
         self._control = control
         self.watch = watch
-        self._pacer = radio.pacer
+        self._pacer = radio.meter.pacer
         self._liveness_wall_s = liveness_wall_s
         self._limit_wall_s = limit_wall_s
         self._sleep_slice_wall_s = max(SLICE_WALL_S, min(HEARTBEAT_WALL_S, liveness_wall_s / 4))
@@ -69,7 +69,7 @@ class ExchangeLoop:
 
     def pace(self) -> None:
         """With a paced clock, wait until the host's clock has reached this device's simulated time."""
-        self._pacer.wait_until(self._radio.air_s, self._membership)
+        self._pacer.wait_until(self._radio.meter.air_s, self._membership)
         self.watch.lap("pace")
 
     def end_round(self) -> int:

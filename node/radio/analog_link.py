@@ -20,7 +20,8 @@ from node.host.processor import bring
 from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers, Stamp
 from node.radio.analog_log import Term
-from node.radio.radio import RadioState, SlotTiming
+from node.radio.radio import DeviceRadio
+from node.radio.round_links import SlotTiming
 from node.radio.superposition import TensorSum
 from node.radio.transceivers import transceiver_of
 from node.transport.payloads import SendBuffer
@@ -57,14 +58,14 @@ class Arrival(NamedTuple):
 class AnalogLink:
     """Sends and receives the analog frames of one device, throughout the run."""
 
-    def __init__(self, peers: Peers[SyncInbox], radio: RadioState, layout: Layout, x: torch.Tensor) -> None:
+    def __init__(self, peers: Peers[SyncInbox], radio: DeviceRadio, layout: Layout, x: torch.Tensor) -> None:
         """x: is where the vectors are (host or GPU)."""
-        self._peers, self._radio, self._grid = peers, radio, radio.grid
+        self._peers, self._radio, self._grid = peers, radio, radio.links.grid
         self._processor = x.device
         self._layout = layout.coded
         """Of the values that are sent as amplitudes."""
         self._num_packets = layout.num_packets
-        self._statistics_s = statistics_airtime_s(radio.grid.access, layout)
+        self._statistics_s = statistics_airtime_s(radio.links.grid.access, layout)
         self._config = radio.config.analog
         self._transceiver = transceiver_of(radio.config)
         self._num_blocks = num_blocks(radio.config, layout)
@@ -81,7 +82,7 @@ class AnalogLink:
         """Simulated end of the last sum that this device takes part in [s]."""
 
     @staticmethod
-    def payload_bytes(radio: RadioState, layout: Layout) -> dict[Kind, int]:
+    def payload_bytes(radio: DeviceRadio, layout: Layout) -> dict[Kind, int]:
         """Return the payload size of each kind of frame [bytes]."""
         energy_bytes = 4 * num_blocks(radio.config, layout)
         return {Kind.AMPLITUDES: side_bytes(energy_bytes) + layout.body_bytes, Kind.SCALE: energy_bytes}
@@ -106,11 +107,11 @@ class AnalogLink:
     def begin(self, round_: int, part: int, grid: SlotTiming) -> None:
         """Start an exchange; grid: this device's slot, and the turn of each orthogonal sender in it."""
         self._round, self._part, self._grid = round_, part, grid
-        self._start_air_s = self.end_air_s = self._radio.air_s
+        self._start_air_s = self.end_air_s = self._radio.meter.air_s
 
     def send(self, device: int, outgoing: SendBuffer) -> None:
         """Send a frame; its costs are charged by `receive_scale`."""
-        counters = self._radio.counters(device)
+        counters = self._radio.counters.links[device]
         stamp = Stamp(self._start_air_s, self._part, adaptation=Adaptation(tuning=self._radio.tuning))
         if self._peers.send((device,), Kind.AMPLITUDES, outgoing, stamp):
             counters.packets_sent += self._num_packets
@@ -128,13 +129,13 @@ class AnalogLink:
             frame = self._peers.inbox.get(device, Kind.AMPLITUDES, part=self._part)
             if frame is None:
                 ended = self._peers.inbox.has_ended(device)
-                self._radio.counters(device).missing = "dead" if ended else "wall"
+                self._radio.counters.links[device].missing = "dead" if ended else "wall"
                 continue
             if frame.is_silent:
                 self.end_air_s = max(self.end_air_s, frame.header.air_s)
                 continue
             if frame.is_void:
-                self._radio.counters(device).missing = "air"
+                self._radio.counters.links[device].missing = "air"
                 continue
             norms = frame.payload[: 4 * self._num_blocks].view("<f4").astype(np.float64)
             values, end = bring(frame.payload[side:].view("<f4"), self._processor), self._layout.num_values
@@ -151,7 +152,7 @@ class AnalogLink:
         s: zeros, shape (num_values,). m: shape (num_packets,). wait_air_s: later signals are left out.
         """
         access = self._grid.access
-        deadline_air_s = min(self._start_air_s + wait_air_s, self._radio.until_air_s)
+        deadline_air_s = min(self._start_air_s + wait_air_s, self._radio.meter.until_air_s)
         deadlines = {d: min(deadline_air_s, self._budget_end_air_s[d]) for d in arrivals}
         starts = {device: self._slot_start_s(a.air_s, device) for device, a in arrivals.items()}
         on_time = {d: s for d, s in starts.items() if s + access.data_turn_s <= deadlines[d]}
@@ -167,13 +168,13 @@ class AnalogLink:
             shares = self._receive_(
                 s[: self._layout.num_values], m[: self._layout.num_packets], {d: arrivals[d] for d in group}
             )
-            self._radio.ledger.transmit(group, self._norms_s())
-            self._radio.ledger.note_side_information(sent_s=self._norms_s())
+            self._radio.meter.ledger.transmit(group, self._norms_s())
+            self._radio.meter.ledger.note_side_information(sent_s=self._norms_s())
             for device in group:
                 self._send_scale(device, shares[device], on_time[device])
                 is_active[device] = ~np.isnan(shares[device])
         for device in arrivals.keys() - on_time.keys():
-            counters = self._radio.counters(device)
+            counters = self._radio.counters.links[device]
             counters.missing = "air"
             counters.packets_lost += self._num_packets
             self._send_scale(device, np.full(self._num_blocks, LATE), self._start_air_s)
@@ -182,7 +183,7 @@ class AnalogLink:
         # The exact sum is undefined if a model has diverged.
         if arrivals and all(np.isfinite(one.energies).all() for one in arrivals.values()):
             terms = [Term(one.values, one.weight, is_active[device]) for device, one in arrivals.items()]
-            self._radio.analog_log.compare(s[: self._layout.num_values], terms, self._block_values)
+            self._radio.counters.analog_log.compare(s[: self._layout.num_values], terms, self._block_values)
         self._add_statistics_(s, m, ((device, arrivals[device]) for device in on_time))
 
     def receive_scale(self, device: int) -> list[slice]:
@@ -199,14 +200,14 @@ class AnalogLink:
             circuit_w = self._radio.hardware.tx_circuit_power_w
             joules = (self._radio.tx_power_w - circuit_w) * access.symbols_airtime_s(used)
             joules += circuit_w * access.symbols_airtime_s(self._layout.num_values)
-            self._radio.ledger.transmit(
+            self._radio.meter.ledger.transmit(
                 (device,), access.symbols_airtime_s(int(sizes[heard].sum())), joules=joules
             )
-            self._radio.ledger.transmit((device,), self._norms_s() + self._statistics_s)
-            self._radio.ledger.receive(device, self._norms_s())
-            self._radio.ledger.note_side_information(sent_s=self._norms_s(), received_s=self._norms_s())
+            self._radio.meter.ledger.transmit((device,), self._norms_s() + self._statistics_s)
+            self._radio.meter.ledger.receive(device, self._norms_s())
+            self._radio.meter.ledger.note_side_information(sent_s=self._norms_s(), received_s=self._norms_s())
             if self._config.power_limit == "mean":
-                self._radio.analog_log.logged[POWER_SHARE].append(used / self._layout.num_values)
+                self._radio.counters.analog_log.logged[POWER_SHARE].append(used / self._layout.num_values)
         self.end_air_s = max(self.end_air_s, scale.header.air_s + access.data_turn_s)
         return [slice(k * size, (k + 1) * size) for k in np.flatnonzero(heard).tolist()]
 
@@ -219,7 +220,7 @@ class AnalogLink:
                 masses += np.float32(arrival.mass)
                 self._radio.sources.add_gossip(device)
             else:
-                self._radio.counters(device).packets_not_finite += len(masses)
+                self._radio.counters.links[device].packets_not_finite += len(masses)
 
     def _receive_(self, s: torch.Tensor, m: Float32s, group: dict[int, Arrival]) -> dict[int, Floats]:
         """Receive senders that transmit together: add signals and noise to s and masses to m, per block.
@@ -232,7 +233,14 @@ class AnalogLink:
         points_m = partial(self._radio.points_m, self._round)
         memory = self._radio.transceiver_memory
         slot = Slot(
-            self._config, seed, self._round, me, noise, points_m, memory, self._radio.analog_log.logged
+            self._config,
+            seed,
+            self._round,
+            me,
+            noise,
+            points_m,
+            memory,
+            self._radio.counters.analog_log.logged,
         )
         senders = [self._sender(device, arrival) for device, arrival in group.items()]
         shares = {device: np.empty(self._num_blocks) for device in group}
@@ -246,16 +254,16 @@ class AnalogLink:
                     self._radio.sources.add_gossip(one.device)
                     m[packets] += np.float32(one.mass)
                 elif 0 <= one.energies[block] < inf:
-                    self._radio.counters(one.device).packets_lost += len(m[packets])
+                    self._radio.counters.links[one.device].packets_lost += len(m[packets])
                 else:
-                    self._radio.counters(one.device).packets_not_finite += len(m[packets])
+                    self._radio.counters.links[one.device].packets_not_finite += len(m[packets])
         # The receiver listens to the sum once, and to the norms and statistics of each sender.
         symbols_s = self._grid.access.symbols_airtime_s(self._layout.num_values)
         listened_s = symbols_s + len(group) * (self._norms_s() + self._statistics_s)
-        self._radio.ledger.note_side_information(received_s=len(group) * self._norms_s())
+        self._radio.meter.ledger.note_side_information(received_s=len(group) * self._norms_s())
         for device in group:
-            self._radio.counters(device).attempts += 1
-            self._radio.ledger.receive(device, listened_s / len(group))
+            self._radio.counters.links[device].attempts += 1
+            self._radio.meter.ledger.receive(device, listened_s / len(group))
         return shares
 
     def _turn(self, device: int) -> int:
@@ -272,7 +280,7 @@ class AnalogLink:
         )
 
     def _sender(self, device: int, arrival: Arrival) -> Sender:
-        link = self._radio.links[device]
+        link = self._radio.link_channels[device]
         key = TransmissionKey(self._round, device, self._grid.slot, self._turn(device), part=self._part)
         return Sender(
             device,

@@ -12,7 +12,7 @@ from node.radio.codecs.tree import TreeCodec
 from node.radio.direct_link import DirectLink
 from node.radio.link import Link
 from node.radio.link_layer import LinkLayer
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.checks.changing import has_link_memories
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
@@ -23,7 +23,7 @@ from protocol.wire.codecs.differences import DifferenceLayout
 
 
 def create_link(
-    peers: Peers[SyncInbox], radio: RadioState, experiment: Experiment, codec: Codec, *, streams: bool
+    peers: Peers[SyncInbox], radio: DeviceRadio, experiment: Experiment, codec: Codec, *, streams: bool
 ) -> Link:
     """Return the direct link, unless the experiment or the codec needs what only the radio provides."""
     shares_memory = codec.needs_acks or isinstance(codec, DifferenceCodec)
@@ -32,13 +32,13 @@ def create_link(
     return DirectLink(peers, radio, streams=streams)
 
 
-def value_codec(peers: Peers[SyncInbox], radio: RadioState, experiment: Experiment) -> Codec:
+def value_codec(peers: Peers[SyncInbox], radio: DeviceRadio, experiment: Experiment) -> Codec:
     """Return the codec for values that refer to no memory at the receiver. It serves every algorithm."""
     return Codec(peers, radio)
 
 
 def gossip_codec(
-    peers: Peers[SyncInbox], radio: RadioState, experiment: Experiment, layout: Layout, x: torch.Tensor
+    peers: Peers[SyncInbox], radio: DeviceRadio, experiment: Experiment, layout: Layout, x: torch.Tensor
 ) -> Codec:
     """Return the codec of gossip, whose memories start at the parameters x."""
     if not isinstance(layout.coded, DifferenceLayout):
@@ -49,7 +49,7 @@ def gossip_codec(
 
 
 def allreduce_codec(
-    peers: Peers[SyncInbox], radio: RadioState, experiment: Experiment, layout: Layout, x: torch.Tensor
+    peers: Peers[SyncInbox], radio: DeviceRadio, experiment: Experiment, layout: Layout, x: torch.Tensor
 ) -> Codec:
     """Return the codec of trees and rings."""
     if experiment.codec.has_memory:
@@ -58,7 +58,7 @@ def allreduce_codec(
 
 
 def server_codecs(
-    peers: Peers[SyncInbox], radio: RadioState, experiment: Experiment, layout: Layout, x: torch.Tensor
+    peers: Peers[SyncInbox], radio: DeviceRadio, experiment: Experiment, layout: Layout, x: torch.Tensor
 ) -> tuple[Codec, Codec]:
     """Return the codecs of the uplink and of the downlink, for this device's end of them."""
     uplink: Codec

@@ -14,8 +14,9 @@ import numpy as np
 
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers, Stamp
-from node.radio.radio import RadioState, SlotTiming
+from node.radio.radio import DeviceRadio
 from node.radio.receptions import Receptions
+from node.radio.round_links import SlotTiming
 from node.transport.payloads import SendBuffer
 from protocol.arrays import Floats
 from protocol.experiment.participation import SERVER
@@ -105,10 +106,10 @@ class Transmitted(NamedTuple):
 class Phy:
     """The physical layer of one device."""
 
-    def __init__(self, peers: Peers[Inbox], radio: RadioState) -> None:
+    def __init__(self, peers: Peers[Inbox], radio: DeviceRadio) -> None:
         self.radio = radio
         self._peers = peers
-        self.grid = radio.grid
+        self.grid = radio.links.grid
         """Slots of the current exchange."""
         self.config = radio.config
         """Radio settings of the current exchange."""
@@ -121,7 +122,7 @@ class Phy:
         self._ideal = radio.config.kind == "ideal"
         num_rounds = 0 if radio.has_sampled_links else radio.num_rounds  # draws ahead would be in vain
         self._receptions = Receptions(
-            radio.links, radio.tables, seed=radio.seed, receiver=peers.device, num_rounds=num_rounds
+            radio.link_channels, radio.tables, seed=radio.seed, receiver=peers.device, num_rounds=num_rounds
         )
 
     def begin(self, round_: int, grid: SlotTiming, *, acknowledged: bool) -> None:
@@ -152,12 +153,12 @@ class Phy:
         adaptation = self._adapt(transmission, tuning)
         airtime_s = self._adapted_airtime_s(frame_format, modulation, adaptation)
         passage = None
-        if self.radio.medium is not None:
+        if self.radio.links.medium is not None:
             num_packets = frame_format.layout.num_packets
             attempt = Attempt(self._round, frame_format.part, transmission.attempt, num_packets)
-            passage = self.radio.medium.passage(attempt, self._peers.device, receivers[0])
+            passage = self.radio.links.medium.passage(attempt, self._peers.device, receivers[0])
         end_air_s = start_air_s + (self._took_s(frame_format, passage) if passage else airtime_s)
-        if not self.radio.can_send_until(
+        if not self.radio.meter.can_send_until(
             access.acknowledged_s(end_air_s) if self.acknowledged else end_air_s
         ):
             stamp = Stamp(start_air_s, frame_format.part, transmission.attempt)
@@ -174,21 +175,21 @@ class Phy:
         )
         reached = self._peers.send(receivers, Kind.PARAMETERS, transmission.outgoing, stamp)
         if self.radio.counts_sizes and not transmission.attempt:
-            self.radio.sent_sizes = SentSizes.sum((self.radio.sent_sizes, frame_format.sizes))
+            self.radio.counters.add_sizes(frame_format.sizes)
         bits = frame_format.layout.num_bits
         if reached and passage:
-            self.radio.ledger.wait_for_slot(start_air_s, start_air_s + passage.waited_s)
+            self.radio.meter.ledger.wait_for_slot(start_air_s, start_air_s + passage.waited_s)
             sending_s = passage.sending_s(airtime_s, self._header_s(frame_format))
-            self.radio.ledger.transmit(reached, sending_s, joules=self.radio.tx_power_w * sending_s)
+            self.radio.meter.ledger.transmit(reached, sending_s, joules=self.radio.tx_power_w * sending_s)
             header_s = self._header_s(frame_format)
             repeats = (sending_s - header_s) / (airtime_s - header_s)  # collided packets are sent again
             bits = round(bits * repeats)
         elif reached and not self._ideal:
-            self.radio.ledger.wait_for_slot(ready_air_s, start_air_s)
+            self.radio.meter.ledger.wait_for_slot(ready_air_s, start_air_s)
             joules = self.radio.tx_power_w * airtime_s
-            self.radio.ledger.transmit(reached, airtime_s, joules=joules, start_air_s=start_air_s)
+            self.radio.meter.ledger.transmit(reached, airtime_s, joules=joules, start_air_s=start_air_s)
         if reached and self.radio.is_on_air and not (self.radio.channel and self._is_free_to(receivers)):
-            self.radio.ledger.tx_bits += bits
+            self.radio.meter.ledger.tx_bits += bits
         return Transmitted(start_air_s, end_air_s, reached, modulation)
 
     def receive(self, header: Header, frame_format: FrameFormat, *, turn: int) -> tuple[float, Reception]:
@@ -211,23 +212,23 @@ class Phy:
             else:
                 reception = self._receptions.of(key, frame_format.layout, access, tuning.snr_db)
         if reception.sinr < inf:
-            counters = self.radio.counters(sender)
+            counters = self.radio.counters.links[sender]
             counters.sinr_sum += reception.sinr
             counters.num_sinrs += 1
         airtime_s = self._adapted_airtime_s(frame_format, modulation, header.adaptation)
         arrival_air_s, acks_s = header.air_s + airtime_s, 0.0
-        if self.radio.medium is not None:
+        if self.radio.links.medium is not None:
             attempt = Attempt(header.round, header.part, header.attempt, frame_format.layout.num_packets)
-            passage = self.radio.medium.passage(attempt, sender, self._peers.device)
+            passage = self.radio.links.medium.passage(attempt, sender, self._peers.device)
             arrival_air_s, acks_s = header.air_s + self._took_s(frame_format, passage), passage.acks_s
             reception = reception.only(passage.clear)
             if passage.intact is not None:
                 reception = reception._replace(intact=passage.intact)
             airtime_s = passage.receiving_s(airtime_s, self._header_s(frame_format))
-        if arrival_air_s <= self.radio.until_air_s:
-            self.radio.ledger.receive(sender, airtime_s)
+        if arrival_air_s <= self.radio.meter.until_air_s:
+            self.radio.meter.ledger.receive(sender, airtime_s)
             if acks_s:
-                self.radio.ledger.transmit((sender,), acks_s)
+                self.radio.meter.ledger.transmit((sender,), acks_s)
         return arrival_air_s, reception
 
     def _is_free_to(self, receivers: tuple[int, ...]) -> bool:
@@ -293,6 +294,8 @@ class Phy:
         )
         gain, access = 10 ** (tuning.snr_db / 10), self._access(tuning)
         return [
-            self.radio.quality(me, d).sinr(gain * self.radio.links[d].snr(key, frame_format.layout, access))
+            self.radio.quality(me, d).sinr(
+                gain * self.radio.link_channels[d].snr(key, frame_format.layout, access)
+            )
             for d in transmission.receivers
         ]

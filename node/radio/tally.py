@@ -1,12 +1,19 @@
 """What the radio of a device counted and spent in one round, and its form in a report."""
 
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Literal, NamedTuple, TypeAlias
 
+from node.radio.analog_log import AnalogLog
 from protocol.link.budgets.energy_ledger import Ledger
 from protocol.radio.hardware import Hardware
+from protocol.radio.logged_values import Logged
 from protocol.wire.link_counts import RunningCounts
 from protocol.wire.messages.from_device import LinkReport, RoundCost
+from protocol.wire.sent_sizes import SentSizes
 
 Missing: TypeAlias = Literal["", "air", "wall", "dead"]
 
@@ -20,6 +27,50 @@ class LinkCounters(RunningCounts):
     stale_rounds: int = 0
     sinr_sum: float = 0.0
     num_sinrs: int = 0
+
+
+class RoundCounters:
+    """What a device counts and logs in one round, for its report."""
+
+    def __init__(self) -> None:
+        self.links = defaultdict[int, LinkCounters](LinkCounters)
+        """The counters of the link to each neighbour. A link is reported once it has been looked up."""
+        self.values_out_of_range = 0
+        """The values in this round's frames that the codec could not represent."""
+        self.sent_sizes: SentSizes | None = None
+        self.method_log: Logged = {}
+
+    @cached_property
+    def analog_log(self) -> AnalogLog:
+        """The errors of this round's analog sums."""
+        return AnalogLog()
+
+    def analog_values(self) -> dict[str, float]:
+        """Return what an analog radio has logged, by name."""
+        return self.analog_log.values() if "analog_log" in vars(self) else {}
+
+    def add_link(self, device: int) -> None:
+        """Report the link to a neighbour, even if nothing is counted on it."""
+        self.links[device]
+
+    def add_out_of_range(self, num_values: int) -> None:
+        """Count values that the codec could not represent."""
+        self.values_out_of_range += num_values
+
+    def add_sizes(self, sizes: SentSizes | None) -> None:
+        """Count the sizes of a frame that was sent."""
+        self.sent_sizes = SentSizes.sum((self.sent_sizes, sizes))
+
+    @contextmanager
+    def reopening(self, links: dict[int, LinkCounters]) -> Iterator[None]:
+        """Count all frames in this context on the links of an earlier round."""
+        current = self.links
+        self.links = defaultdict(LinkCounters, links)
+        try:
+            yield
+        finally:
+            links.update(self.links)
+            self.links = current
 
 
 class Tally(NamedTuple):

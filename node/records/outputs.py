@@ -20,7 +20,7 @@ from node.learning.model.model_file import save_model
 from node.learning.training import Trained, Trainer
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.radio.tally import Tally
 from protocol.arrays import Float32s
 from protocol.components.loader import locate_error
@@ -82,7 +82,7 @@ class Reporter:
         control: ReportSink,
         model: FlatModel,
         peers: Peers[Inbox],
-        radio: RadioState,
+        radio: DeviceRadio,
         watch: Stopwatch,
         *,
         latest: dict[str, float] | None = None,
@@ -124,10 +124,10 @@ class Reporter:
         tally, stages = self._radio.tally(), self._watch.stages()
         evaluation_wall_s = self._watch.evaluation_wall_s
         choice, policy_values = self._radio.choice, self._radio.policy.logged if self._radio.policy else {}
-        sent_sizes = self._radio.sent_sizes
-        battery = self._radio.battery
+        sent_sizes = self._radio.counters.sent_sizes
+        battery = self._radio.meter.battery
         charge = Charge(battery.level_j, battery.harvested_j) if battery else None
-        analog_values = self._radio.analog_log.values()
+        analog_values = self._radio.counters.analog_values()
         channel_values = means_of(self._radio.channel.logged) if self._radio.channel else {}
         method_values = means_of(self._radio.method_log) if self._radio.method_log else {}
         sources, has_effect = self._radio.sources.take(), self._radio.sources.has_effect
@@ -189,7 +189,7 @@ class Reporter:
 
     def amend(self, pending: PendingReport, *, has_new_model: bool) -> PendingReport:
         """Add a collective call that has followed a round, and whose costs are in its tally."""
-        report, tally = pending.build({}), pending.tally._replace(air_s=self._radio.air_s)
+        report, tally = pending.build({}), pending.tally._replace(air_s=self._radio.meter.air_s)
         changes = {
             "cost": tally.round_cost(),
             "links": {

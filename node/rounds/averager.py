@@ -37,7 +37,7 @@ from node.peers.inbox import Inbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.peers.outage_watch import OutageWatch
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.records.component_state import ComponentState
 from node.records.outputs import LocalUpdate
 from node.rounds.planner import LocalWork, Planner
@@ -59,7 +59,7 @@ class Averager:
     create_aggregator: Callable[[], Aggregator]
     corrector: Corrector
     collective: Collective
-    radio: RadioState
+    radio: DeviceRadio
     peers: Peers[Inbox]
     membership: Membership
     faults: PlannedFaults
@@ -136,7 +136,7 @@ class Averager:
         trained = self.corrector.copy(self.model.parameters)
         outcome = self._exchange_and_mix_(round_, learned)
         self._repair_model_(round_)
-        if self.radio.row.is_awake and not outcome.is_discarded:
+        if self.radio.links.row.is_awake and not outcome.is_discarded:
             self.corrector.correct_(self.model.parameters, self._before, trained)
         if self.secure:
             self.secure.finish_round()
@@ -219,23 +219,25 @@ class Averager:
         if round_ != self.collective.reducer.position.round:
             self.collective.reducer.move_to(Position(round_))
         if self.outages:
-            donate = partial(self.membership.send_parameters, self._donated_model, round_, self.radio.air_s)
-            self.outages.begin_round(round_, self.radio.air_s, donate)
+            donate = partial(
+                self.membership.send_parameters, self._donated_model, round_, self.radio.meter.air_s
+            )
+            self.outages.begin_round(round_, self.radio.meter.air_s, donate)
         self.watch.restart()
         if not self._is_idle:
             self.control.check()
             if current_turn():  # or each device of a worker would train before it notices a stop
                 self.membership.handle_news()
         self.faults_met = self.faults.meet(round_)
-        self.membership.send_parameters(self._donated_model, round_, self.radio.air_s)
+        self.membership.send_parameters(self._donated_model, round_, self.radio.meter.air_s)
 
     def _finish_training(self, round_: int, learned: LocalUpdate) -> None:
         """Tell the other components of the local steps, and let the next device of this worker train."""
-        if self.radio.wall_time:
+        if self.radio.meter.wall_time:
             has_trained = bool(learned.trained and learned.trained.local_steps)
-            self.radio.charge_wall_time(self.planner.cpu_hz(round_), is_idle=not has_trained)
+            self.radio.meter.charge_wall_time(self.planner.cpu_hz(round_), is_idle=not has_trained)
         if self.radio.choice:  # not before the steps, since a script may repeat those after a resume
-            self.radio.charge_extra(self.radio.choice)
+            self.radio.meter.charge_extra(self.radio.choice.extra_s, self.radio.choice.extra_j)
         self._tell_policy(learned)
         self._tell_method(learned)
         call = RESYNC_CALL if self.resync else ROUND_CALL if self.secure else 0
@@ -267,8 +269,8 @@ class Averager:
             self._observe_effect()
         self.pass_turn()
         self.heartbeats.begin(round_ + 1)
-        if self.radio.battery:
-            self.radio.battery.end_round(round_, self.radio.ledger)
+        if self.radio.meter.battery:
+            self.radio.meter.battery.end_round(round_, self.radio.meter.ledger)
         self.planner.record_exchange(round_, outcome.mean_stats)
         self._has_server_left = outcome.server_has_left
         self.planner.end_server_round(
@@ -308,7 +310,7 @@ class Averager:
             method.surroundings = radio
             method.loss = nan if trained is None or trained.loss is None else trained.loss
             if radio.policy and radio.choice:
-                method.decisions = radio.policy.known(radio.choice, radio.row.partners)
+                method.decisions = radio.policy.known(radio.choice, radio.links.row.partners)
 
     def _tell_policy(self, learned: LocalUpdate) -> None:
         """Keep loss and update norm of this round's local steps, if there were any."""
@@ -324,27 +326,27 @@ class Averager:
         """Serve the neighbours that still wait for this device. If it `leaves`, they continue without it."""
         if self.secure and not self.collective.experiment.has_script:
             self.secure.accept_model()  # it may be that of the best round
-        self.membership.send_parameters(self._donated_model, num_rounds, self.radio.air_s)
+        self.membership.send_parameters(self._donated_model, num_rounds, self.radio.meter.air_s)
         self.aggregator.end(num_rounds, leaves=leaves)
 
     def resume(self, start: Resume) -> int:
         """Continue an interrupted run, or join one from which this device was lost; return the next round."""
         round_ = start.rounds
-        known_j = self.radio.spent_j
+        known_j = self.radio.meter.spent_j
         self.faults.first_round = start.faults_from
         if start.parameters:
-            self.radio.catch_up(start.air_s, start.spent_j)
+            self.radio.meter.catch_up(start.air_s, start.spent_j)
             self.radio.sources.add_donor(device_of_checkpoint(start.parameters))
         if start.joins:
             header = self.membership.receive_parameters_(self.model.whole(), is_awaited=not start.anew)
             self.model.accept_whole_()
             self.radio.sources.add_donor(header.sender)
-            self.radio.catch_up(header.air_s, start.spent_j)
+            self.radio.meter.catch_up(header.air_s, start.spent_j)
             round_ = max(round_, header.round)
             self.faults.first_round = min(start.faults_from, round_ + 1)
             self.collective.reducer.joined_round = round_
-        if self.radio.battery:
-            self.radio.battery.catch_up(round_, self.radio.spent_j - known_j)
+        if self.radio.meter.battery:
+            self.radio.meter.battery.catch_up(round_, self.radio.meter.spent_j - known_j)
         if self.secure:  # x is the donor's model, or that of a checkpoint between two rounds
             self.secure.accept_model()
         if start.anew or start.joins:

@@ -15,7 +15,7 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.step_timer import create_timer
 from node.peers.outage import Outage
 from node.peers.outage_watch import OutageWatch
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.records.component_state import ComponentState
 from node.rounds.averager import Averager
 from node.rounds.planner import Planner
@@ -47,7 +47,7 @@ def create_averager(
     experiment = welcome.experiment
     device = welcome.device
     layout = frame_layout(experiment, len(part.values), part.num_statistics)
-    radio = RadioState(experiment, start, layout, device)
+    radio = DeviceRadio(experiment, start, layout, device)
     watch = Stopwatch()
     planner = Planner(experiment, radio, start.cost_estimate)
     scaffold = create_scaffold(experiment, device, model.parameters, num_samples=num_samples, weight=weight)

@@ -68,7 +68,7 @@ class BackgroundExchange:
         self._result: Outcome | Exception = Outcome()
         self._warnings: tuple[str, ...] = ()
         self._stages_before = averager.watch.stages()
-        self._began_air_s = averager.radio.air_s
+        self._began_air_s = averager.radio.meter.air_s
 
     def start(self, sockets: AbstractContextManager[None] | None = None) -> None:
         """Begin the exchange; sockets: a context that keeps other threads from using them."""
@@ -100,15 +100,15 @@ class BackgroundExchange:
             watch.set_aside(stage, -hidden_share * spent_wall_s[stage])
         watch.lap("train")
         radio = self._averager.radio
-        if radio.wall_time:  # the hidden steps cost energy, but no further time
-            radio.ledger.compute(radio.hardware.cpu_hz * hidden_share * total_wall_s)
+        if radio.meter.wall_time:  # the hidden steps cost energy, but no further time
+            radio.meter.ledger.compute(radio.hardware.cpu_hz * hidden_share * total_wall_s)
 
     def result(self, num_steps: int) -> Outcome:
         """After `wait`, return the outcome or raise the error; num_steps: those that overlap the exchange."""
         if isinstance(self._result, Exception):
             raise self._result
         radio = self._averager.radio
-        radio.overlap = (radio.air_s - self._began_air_s, num_steps)
+        radio.meter.record_overlap(radio.meter.air_s - self._began_air_s, num_steps)
         return self._result
 
     def _run(self, sockets: AbstractContextManager[None]) -> None:

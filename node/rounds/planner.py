@@ -11,7 +11,7 @@ from math import isfinite
 from typing import Any, NamedTuple
 
 from node.learning.training import Trained
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import is_sampled
 from protocol.experiment.sized import reserve_note
@@ -38,7 +38,7 @@ class LocalWork(NamedTuple):
 class Planner:
     """Plans the next round of one device, and measures what exchanges cost it."""
 
-    def __init__(self, experiment: Experiment, radio: RadioState, cost_estimate: CostEstimate) -> None:
+    def __init__(self, experiment: Experiment, radio: DeviceRadio, cost_estimate: CostEstimate) -> None:
         self._experiment = experiment
         self._radio = radio
         self._policy = radio.policy if experiment.has_step_policy else None
@@ -130,7 +130,7 @@ class Planner:
     def begin_round(self, round_: int, exchange_max_energy_j: float) -> bool:
         """Set the local steps of this round; return False if the budgets do not even cover the exchange."""
         if self._policy:
-            self._radio.choice = self._policy.begin_work(round_, self._radio.private)
+            self._radio.follow(self._policy.begin_work(round_, self._radio.private))
             if round_ == 0 and (self._has_budget or self._announces_steps):
                 self._mean, waiting_air_s = self._policy.first_round()
                 self._expect_waiting(waiting_air_s)
@@ -151,7 +151,9 @@ class Planner:
 
     def assign_work(self, device: int, round_: int, *, sits_out: bool) -> LocalWork:
         """Decide whether the device trains in a round that has begun, and for how many steps."""
-        rests = sits_out or not self._radio.row.is_awake or not is_sampled(self._experiment, device, round_)
+        rests = (
+            sits_out or not self._radio.links.row.is_awake or not is_sampled(self._experiment, device, round_)
+        )
         num_steps = 0 if rests else self.num_local_steps
         return LocalWork(rests, num_steps, self._num - num_steps)
 
@@ -172,7 +174,7 @@ class Planner:
         self, round_: int, trained: Trained | None, exchange_max_energy_j: float
     ) -> DeviceStats:
         """Decide the next round's local steps; return the statistics that the other devices need for it."""
-        self._began = self._radio.spent_j, self._radio.air_s
+        self._began = self._radio.meter.spent_j, self._radio.meter.air_s
         wanted = self._wanted
         if self._announces_steps:
             wanted = self._decide(round_ + 1, exchange_max_energy_j)
@@ -182,22 +184,22 @@ class Planner:
         if self._fit:
             loss, self._slowdown = self._fit.to_send(round_, self._slowdown), None
         if not wanted or loss is None:  # a device that will not train is in no mean
-            return DeviceStats(ready_air_s=self._radio.air_s)
+            return DeviceStats(ready_air_s=self._radio.meter.air_s)
         return DeviceStats(
             devices=1.0,
             inverse_local_steps=self._inverted(wanted),
             loss=loss,
-            ready_air_s=self._radio.air_s,
+            ready_air_s=self._radio.meter.air_s,
         )
 
     def record_exchange(self, round_: int, received: DeviceStats) -> None:
         """Store the statistics that the other devices announced, and what the exchange cost."""
         # The round of a server may end before the local steps of a straggler.
-        before_j, before_air_s = self._began[0], min(self._began[1], self._radio.air_s)
-        self._exchange_j.see(self._radio.spent_j - before_j)
-        ready_air_s = min(max(received.ready_air_s, before_air_s), self._radio.air_s)
+        before_j, before_air_s = self._began[0], min(self._began[1], self._radio.meter.air_s)
+        self._exchange_j.see(self._radio.meter.spent_j - before_j)
+        ready_air_s = min(max(received.ready_air_s, before_air_s), self._radio.meter.air_s)
         self._waiting_air_s.see(ready_air_s - before_air_s)
-        self._exchange_air_s.see(self._radio.air_s - ready_air_s)
+        self._exchange_air_s.see(self._radio.meter.air_s - ready_air_s)
         if self._fit:
             self._fit.receive(round_, received.loss if received.devices > 0 else None, self._mean_before)
         elif received.devices > 0:
@@ -230,7 +232,9 @@ class Planner:
 
     def can_gossip(self, gossip_max_energy_j: float) -> bool:
         """Say whether the budgets cover gossip after a tree or ring has broken; if not, the device leaves."""
-        short = self._why_cut() if self._radio.is_out_of_time else self._why_short(1, gossip_max_energy_j)
+        short = (
+            self._why_cut() if self._radio.meter.is_out_of_time else self._why_short(1, gossip_max_energy_j)
+        )
         self.leave_reason = self.leave_reason or short
         return not short
 
@@ -259,11 +263,11 @@ class Planner:
     def _why_cut(self) -> str:
         """Say why this round has become the device's last one; empty if it has not."""
         radio, hardware = self._radio, self._radio.hardware
-        if not radio.is_out_of_time and radio.air_s < radio.until_air_s:
+        if not radio.meter.is_out_of_time and radio.meter.air_s < radio.meter.until_air_s:
             return ""
-        is_air_time = radio.until_air_s == hardware.budget_air_s
+        is_air_time = radio.meter.until_air_s == hardware.budget_air_s
         what = f"{hardware.budget_air_s:g} s" if is_air_time else f"{hardware.budget_j:g} J"
-        return f"its budget of {what} ran out at {radio.until_air_s:.6g} s, during an exchange"
+        return f"its budget of {what} ran out at {radio.meter.until_air_s:.6g} s, during an exchange"
 
     def _decide(self, round_: int, exchange_max_energy_j: float) -> int:
         """Return the local steps of a later round; the exchange of this round is still to be paid for."""
@@ -272,7 +276,7 @@ class Planner:
             return 0
         left = self._rule.after_exchange(self._left(), rounds_left)
         if self._policy:
-            spent_j = self._radio.spent_j + self._exchange_j.reserve(rounds_left)
+            spent_j = self._radio.meter.spent_j + self._exchange_j.reserve(rounds_left)
             own = self._radio.private._replace(energy_left_j=left.energy_j, energy_spent_j=spent_j)
             wanted = self._policy.choose_work(round_, own).local_steps
             if not self._has_budget:
@@ -286,4 +290,4 @@ class Planner:
         return number if self._experiment.training.is_fitted_plain else 1 / number
 
     def _left(self) -> Budget:
-        return self._radio.hardware.budget.minus(self._radio.spent_j, self._radio.air_s)
+        return self._radio.hardware.budget.minus(self._radio.meter.spent_j, self._radio.meter.air_s)

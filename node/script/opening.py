@@ -36,10 +36,13 @@ class Opening:
     def begin_round(self, round_: int) -> LocalWork:
         """Open a round, and return the device's work in it."""
         averager = self._averager
-        self._began_air_s = averager.radio.air_s
+        self._began_air_s = averager.radio.meter.air_s
         self._delays_air_s = []
         if self.has_downlink:
-            self._radio_before = {"air_s": averager.radio.air_s, "spent_j": averager.radio.spent_j}
+            self._radio_before = {
+                "air_s": averager.radio.meter.air_s,
+                "spent_j": averager.radio.meter.spent_j,
+            }
         if self._changes_codec:
             self._aggregator_before = deepcopy(averager.aggregator.state_dict())
         method = averager.aggregator.method
@@ -56,15 +59,15 @@ class Opening:
     def postponed(self) -> Iterator[None]:
         """Enclose a collective call, and move the opening behind it in simulated time."""
         radio = self._averager.radio
-        opened_air_s = radio.air_s
+        opened_air_s = radio.meter.air_s
         began_air_s = self._began_air_s
-        radio.air_s = began_air_s
+        radio.meter.rewind(began_air_s)
         yield
-        self._began_air_s = radio.air_s
-        if not (delay_air_s := radio.air_s - began_air_s):
-            radio.air_s = opened_air_s
+        self._began_air_s = radio.meter.air_s
+        if not (delay_air_s := radio.meter.air_s - began_air_s):
+            radio.meter.rewind(opened_air_s)
             return
-        radio.air_s += opened_air_s - began_air_s
+        radio.meter.rewind(radio.meter.air_s + (opened_air_s - began_air_s))
         self._averager.aggregator.postpone_round(delay_air_s)
         self._delays_air_s.append(delay_air_s)
 
@@ -80,7 +83,7 @@ class Opening:
         if self._aggregator_before is not None:
             parts["aggregator"] = self._aggregator_before
         radio = self._averager.radio
-        calls = [self._began_air_s, self._delays_air_s, radio.air_s, radio.spent_before_j]
+        calls = [self._began_air_s, self._delays_air_s, radio.meter.air_s, radio.meter.spent_before_j]
         return {"parts": parts, "calls": calls}
 
     def load_parts(self, state: State) -> None:
@@ -99,6 +102,7 @@ class Opening:
             radio = self._averager.radio
             # The script may have made calls in this round before it loaded the state.
             self._averager.aggregator.postpone_round(-sum(self._delays_air_s))
-            self._began_air_s, self._delays_air_s, radio.air_s, radio.spent_before_j = state["calls"]
+            self._began_air_s, self._delays_air_s, air_s, spent_before_j = state["calls"]
+            radio.meter.rewind(air_s, spent_before_j)
             for delay_air_s in self._delays_air_s:
                 self._averager.aggregator.postpone_round(delay_air_s)

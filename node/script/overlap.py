@@ -170,8 +170,8 @@ class OverlappedRounds(ScriptRounds):
         self._steps.use_bias(self._averager.bias)
         self._checks.after_late_result()
         # A result that is applied early has hidden fewer steps.
-        exchange_air_s, num_steps = self._averager.radio.overlap
-        self._averager.radio.overlap = (exchange_air_s, min(num_steps, self._steps.number))
+        exchange_air_s, num_steps = self._averager.radio.meter.overlap
+        self._averager.radio.meter.record_overlap(exchange_air_s, min(num_steps, self._steps.number))
 
     def _follow(self) -> None:
         self._apply_()

@@ -577,9 +577,9 @@ class ScriptRounds:
         self._waits.begin(CALL_NAMES[call])
         with self._opening.postponed():
             if self._steps.number:  # they belong to the open round
-                averager.radio.charge_wall_time()
+                averager.radio.meter.charge_wall_time()
             with averager.radio.reopening(pending.tally) if pending else nullcontext():
-                averager.radio.charge_wall_time()
+                averager.radio.meter.charge_wall_time()
                 outcome = averager.collective.call(call, value, num_steps)
             if isinstance(outcome, Meeting) and (outcome.has_averaged or Call.MEAN in outcome.callers):
                 self._reports.add_call(has_new_model=outcome.has_averaged)

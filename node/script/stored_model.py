@@ -149,9 +149,9 @@ class StoredModel:
         if first and first.stored and first.stored.is_loaded and not first.stored.has_own_checkpoints:
             self.uncounted_rounds = first.stored.rounds  # also on a device that joins later
         if found and not has_returned:
-            averager.radio.catch_up(found["air_s"], found["spent_j"])
+            averager.radio.meter.catch_up(found["air_s"], found["spent_j"])
         if first and first.stored and not has_returned:
-            averager.radio.catch_up(first.stored.air_s, 0.0)
+            averager.radio.meter.catch_up(first.stored.air_s, 0.0)
             # Devices that gossip have models of their own, which together know more than any one.
             has_own = aggregation.kind == "gossip" and aggregation.method == "mixing" and not averager.secure
             if found and has_own and found["rounds"] == first.stored.rounds:
@@ -248,8 +248,8 @@ class StoredModel:
             "run_id": self._welcome.run_id,
             "layout": self._model.layout_hash,
             "rounds": rounds,
-            "air_s": averager.radio.air_s,
-            "spent_j": averager.radio.spent_j,
+            "air_s": averager.radio.meter.air_s,
+            "spent_j": averager.radio.meter.spent_j,
             "has_own_checkpoints": self.has_own_checkpoints,
             "allows_unaveraged": self.allows_unaveraged,
             "x": x,

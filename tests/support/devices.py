@@ -13,7 +13,7 @@ from node.aggregation.create import create_aggregator
 from node.host.processor import bring
 from node.host.stopwatch import Stopwatch
 from node.peers.membership import Membership
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.transport.transport import Delivery, Outlook
 from node.transport.zmq import ZmqTransport
 from protocol.experiment.experiment import Experiment
@@ -222,7 +222,7 @@ class Device:
         self.layout = frame_layout(experiment, NUM_VALUES)
         self.x = fresh()
         start = start_of(weights, number, snr_db, slowest)
-        self.radio = RadioState(experiment, start, self.layout, number)
+        self.radio = DeviceRadio(experiment, start, self.layout, number)
         self.control, self.watch = Line(), Stopwatch()
         self.aggregator, self.peers, *_ = create_aggregator(
             welcome,

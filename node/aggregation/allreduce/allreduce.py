@@ -22,7 +22,7 @@ from node.host.stopwatch import Stopwatch
 from node.peers.frame_filter import SCHEDULED, PartFormat
 from node.radio.buckets import Bucket, Inbound, Outbound
 from node.radio.link import Link
-from node.radio.radio import SlotTiming
+from node.radio.round_links import SlotTiming
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.frame import Kind
@@ -117,7 +117,7 @@ class Allreduce(ProgramRunner):
         for codec in self._codecs:
             codec.begin(round_)
         if self._cycles:
-            self._radio.charge_coding(self._cycles)
+            self._radio.meter.charge_coding(self._cycles)
         self.link.begin(round_, SCHEDULED, self._route.grid, acknowledged=self.acknowledged)
         for mean in self._means:
             mean.begin_(contribution)
@@ -126,7 +126,7 @@ class Allreduce(ProgramRunner):
     def advance(self, watch: Stopwatch) -> bool:
         """Take all hops whose frames have arrived, and return whether the exchange has ended or is broken."""
         self.link.process_frames(watch)
-        if self._inbox.is_schedule_abandoned() or self._radio.is_out_of_time:
+        if self._inbox.is_schedule_abandoned() or self._radio.meter.is_out_of_time:
             self.broken = True
         self._resume()
         watch.lap("mix" if self.link.streams else "decode")
@@ -166,7 +166,7 @@ class Allreduce(ProgramRunner):
                     hop.mean.codec,
                     x[hop.incoming.values],
                     turn=turn,
-                    deadline_air_s=self._radio.air_s + hop.deadline_s,
+                    deadline_air_s=self._radio.meter.air_s + hop.deadline_s,
                 )
                 inbounds.append(inbound)
             awaited.append((hop, inbounds))
@@ -197,7 +197,7 @@ class Allreduce(ProgramRunner):
         buffer = None
         if hop.reduces:
             buffer = mean.reduce_(inbounds, hop.outgoing, is_complete=hop.is_complete)
-            ready_air_s = max([self._radio.air_s] + [inbound.end_air_s for inbound in inbounds])
+            ready_air_s = max([self._radio.meter.air_s] + [inbound.end_air_s for inbound in inbounds])
         else:
             mean.take_(inbounds[0])
             ready_air_s = inbounds[0].end_air_s

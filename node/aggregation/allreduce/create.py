@@ -20,7 +20,7 @@ from node.radio.codecs.tree import TreeCodec
 from node.radio.create import create_link
 from node.radio.link import Link
 from node.radio.phy import FrameFormat
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.experiment import Experiment
 from protocol.link.buckets import MAX_DIVISOR, allreduce_streams, bucket_bytes_of, is_one_chunk, is_small
 from protocol.link.channel import tree_chunks
@@ -30,7 +30,7 @@ from protocol.wire.messages.from_coordinator import RingPosition, TreePosition
 
 def create_allreduce(
     peers: Peers[SyncInbox],
-    radio: RadioState,
+    radio: DeviceRadio,
     codec: Codec,
     place: TreePosition | RingPosition,
     layout: Layout,

@@ -14,7 +14,7 @@ from math import inf
 
 from node.aggregation.allreduce.allreduce import Hop, Route, largest_frame
 from node.aggregation.allreduce.mean import Mean
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.access.medium_access import Turns
 from protocol.link.budgets import max_energy
@@ -24,7 +24,7 @@ TURN = 0
 
 
 def ring_route(
-    radio: RadioState, place: RingPosition, chunks: Sequence[Sequence[Mean]], aggregation: Aggregation
+    radio: DeviceRadio, place: RingPosition, chunks: Sequence[Sequence[Mean]], aggregation: Aggregation
 ) -> Route:
     """Return the route of a device in a ring, given the means of the buckets of each chunk."""
     hops = []

@@ -15,7 +15,7 @@ from node.host.checkpoint import State
 from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers
 from node.radio.codecs.codec import Codec
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.checks.traits import final_average_advice
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
@@ -33,7 +33,7 @@ class Scheduled(Aggregator):
         self,
         gossip: Gossip,
         peers: Peers[SyncInbox],
-        radio: RadioState,
+        radio: DeviceRadio,
         codec: Codec,
         loop: ExchangeLoop,
         layout: Layout,
@@ -111,7 +111,7 @@ class Scheduled(Aggregator):
         self._codec.observe_start(self._x)
         if not round_ or not starts_epoch(self._aggregation, round_):
             return
-        self._peers.end_waits(round_, self._radio.air_s, always=self._allreduce is not None)
+        self._peers.end_waits(round_, self._radio.meter.air_s, always=self._allreduce is not None)
         self.follow(self._ask_for_schedule(round_))
 
     def _ask_for_schedule(self, round_: int) -> Schedule | None:
@@ -185,4 +185,6 @@ class Scheduled(Aggregator):
             # round, the epoch must be planned with the device again; later, the request has no effect.
             self._ask_for_schedule(num_rounds)
         self._peers.leaves = leaves
-        self._peers.end_waits(num_rounds, self._radio.air_s, always=leaves or self._allreduce is not None)
+        self._peers.end_waits(
+            num_rounds, self._radio.meter.air_s, always=leaves or self._allreduce is not None
+        )

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from node.aggregation.allreduce.allreduce import Hop, Route, largest_frame
 from node.aggregation.allreduce.mean import Mean
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.access.medium_access import Turns
 from protocol.link.budgets import max_energy
@@ -21,7 +21,7 @@ DOWN_TURN = 1
 
 
 def tree_route(
-    radio: RadioState,
+    radio: DeviceRadio,
     place: TreePosition,
     chunks: Sequence[Sequence[Mean]],
     aggregation: Aggregation,

@@ -17,7 +17,7 @@ from node.host.pieces import in_pieces
 from node.host.processor import bring
 from node.peers.outage import Outage
 from node.radio.packets import is_finite
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
 from protocol.link.buckets import bucket_bytes_of
@@ -53,7 +53,7 @@ class Collective:
     experiment: Experiment
     device: int
     reducer: Reducer
-    radio: RadioState
+    radio: DeviceRadio
     x: torch.Tensor
     weight: float
     """Of this device's model; 0 for a client, since the global model is that of its server."""
@@ -64,13 +64,13 @@ class Collective:
 
     def call(self, call: Call, value: float = 0.0, num_steps: int = 0) -> Meeting | dict[int, Notice]:
         """Meet all devices and serve one call, unless neighbours have passed, as in `Reducer.reduce`."""
-        with self.radio.communicating():
+        with self.radio.meter.communicating():
             return self._serve(call, value, num_steps)
 
     def _serve(self, call: Call, value: float, num_steps: int) -> Meeting | dict[int, Notice]:
         reducer, radio, num_devices = self.reducer, self.radio, self.experiment.devices
         marks = [num_steps * num_devices + self.device if one is call else -1 for one in Call]
-        result = reducer.reduce(_pack(value, call is Call.MEAN, radio.air_s, *marks), _add_numbers)
+        result = reducer.reduce(_pack(value, call is Call.MEAN, radio.meter.air_s, *marks), _add_numbers)
         if isinstance(result, dict):
             return result
         total, count, air_s, *marks = result.values.view("<f8").tolist()
@@ -84,7 +84,7 @@ class Collective:
             air_s += self._average_(result)
         else:
             air_s = 0.0
-        radio.advance_clock(max(radio.air_s, air_s))
+        radio.meter.advance_clock(max(radio.meter.air_s, air_s))
         reducer.move_to(Position(reducer.position.round, reducer.position.call + 1))
         return Meeting(callers, total / max(count, 1), averages, result.cut)
 

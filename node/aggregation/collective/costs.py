@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.host.notes import warn
 from protocol.link.channel import TransmissionKey, apply_channel, replay_channel
 from protocol.radio.shannon import airtime_share
@@ -16,37 +16,37 @@ _FIRST_DRAW = 2**16
 """No exchange of a round has such a part, so these bit errors are independent of theirs."""
 
 
-def charge_number(radio: RadioState, neighbours: tuple[int, ...]) -> float:
+def charge_number(radio: DeviceRadio, neighbours: tuple[int, ...]) -> float:
     """Charge a number in each direction of some links; return the time of one transfer [s]."""
     if radio.config.kind == "ideal":
         return 0.0
-    airtime_s = radio.grid.access.side_airtime_s(NUMBER_BITS)
+    airtime_s = radio.links.grid.access.side_airtime_s(NUMBER_BITS)
     for neighbour in neighbours:
-        radio.counters(neighbour)  # or the report would lack the link
-        radio.ledger.transmit((neighbour,), airtime_s)
-        radio.ledger.receive(neighbour, airtime_s)
+        radio.counters.links[neighbour]  # or the report would lack the link
+        radio.meter.ledger.transmit((neighbour,), airtime_s)
+        radio.meter.ledger.receive(neighbour, airtime_s)
     return airtime_s / radio.config.duty_cycle
 
 
 def charge_model(
-    radio: RadioState, layout: Layout, position: Position, link: tuple[int, int], *, sends: bool
+    radio: DeviceRadio, layout: Layout, position: Position, link: tuple[int, int], *, sends: bool
 ) -> float:
     """Charge one end for a model from link[0] to link[1], with selective-repeat ARQ; return its time [s].
 
     The channel is a function of the seed, so both ends find the same losses without exchanging the ACKs.
     """
-    (sender, receiver), neighbour, access = link, link[sends], radio.grid.access
+    (sender, receiver), neighbour, access = link, link[sends], radio.links.grid.access
     counters, missing, modulation = (
-        radio.counters(neighbour),
+        radio.counters.links[neighbour],
         np.arange(layout.num_packets),
         access.modulations[0],
     )
     counters.packets_sent += sends * len(missing)
     if radio.config.kind == "ideal":
         counters.attempts += not sends
-        radio.ledger.tx_bits += sends * layout.num_bits
+        radio.meter.ledger.tx_bits += sends * layout.num_bits
         return 0.0
-    channel, data_s, acks_s = radio.links[neighbour], 0.0, 0.0
+    channel, data_s, acks_s = radio.link_channels[neighbour], 0.0, 0.0
     delivery = radio.deliveries_there[neighbour] if sends else channel.delivery
     mean_snr = 10 ** (channel.mean_snr_db(position.round, sender) / 10)
     for attempt in range(MAX_TRANSMISSIONS):
@@ -70,7 +70,7 @@ def charge_model(
             data_s += access.frame_airtime_s(packets, modulation, side_bits=side_bits)
         acks_s += access.side_airtime_s(layout.num_packets)
         if sends:
-            radio.ledger.tx_bits += packets.num_bits
+            radio.meter.ledger.tx_bits += packets.num_bits
             counters.packets_resent += len(missing) * bool(attempt)
         else:
             counters.attempts += 1
@@ -84,6 +84,6 @@ def charge_model(
             f"{MAX_TRANSMISSIONS} attempts; they were delivered anyway, so the result is better than "
             "this radio allows; raise its SNR"
         )
-    radio.ledger.transmit((neighbour,), data_s if sends else acks_s)
-    radio.ledger.receive(neighbour, acks_s if sends else data_s)
+    radio.meter.ledger.transmit((neighbour,), data_s if sends else acks_s)
+    radio.meter.ledger.receive(neighbour, acks_s if sends else data_s)
     return (data_s + acks_s) / radio.config.duty_cycle

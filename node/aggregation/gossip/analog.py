@@ -20,7 +20,7 @@ from node.peers.neighbours import Peers
 from node.radio.analog_link import AnalogLink
 from node.radio.buckets import Encoded
 from node.radio.link_layer import LinkLayer
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.budgets import max_energy
 from protocol.wire.codecs.codec import Layout
@@ -37,7 +37,7 @@ class AnalogExchange:
     def __init__(
         self,
         peers: Peers[SyncInbox],
-        radio: RadioState,
+        radio: DeviceRadio,
         layout: Layout,
         arrived: WeightedSum,
         x: torch.Tensor,
@@ -50,7 +50,7 @@ class AnalogExchange:
         self._arrived = arrived
         self._config = radio.config.analog
         differences = self._config.payload == "differences"
-        self._copies = Copies(radio.row.weights, layout, x) if differences else None
+        self._copies = Copies(radio.links.row.weights, layout, x) if differences else None
         self._refresh: Refresh | None = None
         if self._copies is not None and radio.refresh_grid is not None:
             link_layer = LinkLayer(peers, radio)
@@ -65,9 +65,9 @@ class AnalogExchange:
         """Maximum energy that all gossip steps of a round can cost this device, idling excluded [J]."""
         refresh_grid = self._radio.refresh_grid
         return max_energy.analog_gossip_j(
-            self._radio.grid.access,
+            self._radio.links.grid.access,
             self._radio.hardware,
-            len(self._radio.row.weights),
+            len(self._radio.links.row.weights),
             num_steps=self._aggregation.gossip_steps,
             refresh=refresh_grid.access if refresh_grid else None,
         )
@@ -82,7 +82,7 @@ class AnalogExchange:
             self._copies.load_state_dict(state)
 
     @staticmethod
-    def frames(radio: RadioState, layout: Layout) -> PartFormat:
+    def frames(radio: DeviceRadio, layout: Layout) -> PartFormat:
         """Return the format of this radio's frames, including those of refreshes."""
         sizes = AnalogLink.payload_bytes(radio, layout)
         if radio.refresh_grid is None:
@@ -95,7 +95,7 @@ class AnalogExchange:
         self._x, self._round, self._gossip_step = x, round_, gossip_step
         if (refresh := self._refreshing) is not None:
             return refresh.encode(x, round_, gossip_step, stats)
-        neighbours = self._radio.row.weights
+        neighbours = self._radio.links.row.weights
         if self._copies is not None:
             outgoing = dict(zip(neighbours, self._link.buffers.take(len(neighbours)), strict=True))
             for device, own in outgoing.items():
@@ -128,15 +128,15 @@ class AnalogExchange:
         self._summed, self._open = False, list(sent.outgoing)
         inbox = self._peers.inbox
         inbox.begin(round_, gossip_step)
-        inbox.await_(self._radio.row.weights, Kind.AMPLITUDES, part=gossip_step)
+        inbox.await_(self._radio.links.row.weights, Kind.AMPLITUDES, part=gossip_step)
         inbox.await_(sent.outgoing, Kind.SCALE, part=gossip_step)
-        self._link.begin(round_, gossip_step, self._radio.grid)
+        self._link.begin(round_, gossip_step, self._radio.links.grid)
         for device, outgoing in sent.outgoing.items():
             self._link.send(device, outgoing)
-        if unaddressed := [device for device in self._radio.row.weights if device not in sent.outgoing]:
+        if unaddressed := [device for device in self._radio.links.row.weights if device not in sent.outgoing]:
             self._link.send_silence(unaddressed)
             for device in unaddressed:
-                self._radio.counters(device)  # the link is in the report even if nothing was sent
+                self._radio.counters.links[device]  # the link is in the report even if nothing was sent
 
     def advance(self, watch: Stopwatch) -> bool:
         """Sum the frames once none is missing, then read how each neighbour scaled this device's signal."""
@@ -144,10 +144,10 @@ class AnalogExchange:
             return refresh.advance(watch)
         inbox = self._peers.inbox
         if not self._summed and not any(
-            inbox.may_come(device, Kind.AMPLITUDES) for device in self._radio.row.weights
+            inbox.may_come(device, Kind.AMPLITUDES) for device in self._radio.links.row.weights
         ):
             self._summed = True
-            arrivals = self._link.arrivals(self._radio.row.weights)
+            arrivals = self._link.arrivals(self._radio.links.row.weights)
             watch.lap("decode")
             s, m = self._arrived.deliver()
             self._link.receive_sum_(s, m, arrivals, wait_air_s=self._aggregation.round_deadline_air_s)

@@ -13,7 +13,7 @@ from node.aggregation.gossip.gossip import Gossip
 from node.host.stopwatch import Stopwatch
 from node.peers.inbox import SyncInbox
 from node.peers.neighbours import NOTHING, Peers, Stamp
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.frame import Kind
 
@@ -21,30 +21,32 @@ from protocol.wire.frame import Kind
 class Announcements:
     """The exchange of announcements before the first gossip step of a round."""
 
-    def __init__(self, peers: Peers[SyncInbox], radio: RadioState) -> None:
+    def __init__(self, peers: Peers[SyncInbox], radio: DeviceRadio) -> None:
         self._peers, self._radio = peers, radio
         self._takes_part = False
         self._end_air_s = 0.0
 
     def begin(self, round_: int) -> None:
         """Announce this device, and await the announcements of its partners."""
-        radio, inbox, partners = self._radio, self._peers.inbox, self._radio.row.partners
+        radio, inbox, partners = self._radio, self._peers.inbox, self._radio.links.row.partners
         assert radio.choice is not None
-        self._end_air_s = radio.air_s + radio.announcing_s
-        self._takes_part = radio.choice.sends and radio.can_send_until(self._end_air_s)
+        self._end_air_s = radio.meter.air_s + radio.links.announcing_s
+        self._takes_part = radio.choice.sends and radio.meter.can_send_until(self._end_air_s)
         inbox.begin(round_, 0)
         inbox.await_(partners, Kind.ANNOUNCEMENT)
         if not self._takes_part:
-            self._peers.send_void(partners, Kind.ANNOUNCEMENT, Stamp(radio.air_s))
+            self._peers.send_void(partners, Kind.ANNOUNCEMENT, Stamp(radio.meter.air_s))
             return
-        self._peers.send(partners, Kind.ANNOUNCEMENT, NOTHING, Stamp(radio.air_s))
-        if partners and (header_s := radio.grid.access.side_airtime_s(0)):
-            radio.ledger.transmit(partners, header_s)
+        self._peers.send(partners, Kind.ANNOUNCEMENT, NOTHING, Stamp(radio.meter.air_s))
+        if partners and (header_s := radio.links.grid.access.side_airtime_s(0)):
+            radio.meter.ledger.transmit(partners, header_s)
 
     def advance(self, watch: Stopwatch) -> bool:
         """Return True once no more announcements can come."""
         inbox = self._peers.inbox
-        return not any(inbox.may_come(device, Kind.ANNOUNCEMENT, 0) for device in self._radio.row.partners)
+        return not any(
+            inbox.may_come(device, Kind.ANNOUNCEMENT, 0) for device in self._radio.links.row.partners
+        )
 
     def end(self) -> float:
         """Return the simulated end of all announcements [s]."""
@@ -55,15 +57,15 @@ class Announcements:
 
         A partner whose frame is missing stays, so that the exchange reports it as dead or late.
         """
-        radio, partners = self._radio, self._radio.row.partners
+        radio, partners = self._radio, self._radio.links.row.partners
         if not self._takes_part:
             return set(partners)
         frames = {device: self._peers.inbox.get(device, Kind.ANNOUNCEMENT) for device in partners}
-        header_s = radio.grid.access.side_airtime_s(0)
+        header_s = radio.links.grid.access.side_airtime_s(0)
         for device, frame in frames.items() if header_s else ():
-            radio.counters(device)  # the link has costs, so it is in the report
+            radio.counters.links[device]  # the link has costs, so it is in the report
             if frame and not frame.is_void:
-                radio.ledger.receive(device, header_s)
+                radio.meter.ledger.receive(device, header_s)
         return {device for device, frame in frames.items() if frame and frame.is_void}
 
 
@@ -86,7 +88,7 @@ class AnnouncingGossip(Gossip):
     ) -> Outcome:
         """Leave out the links of silent devices, then mix x as without a policy."""
         radio, peers = self._radio, cast("Peers[SyncInbox]", self._peers)
-        if radio.announces:
+        if radio.links.announces:
             peers.leaves, announcements = is_last, Announcements(peers, radio)
             radio.reserve(self.max_energy_j)
             announcements.begin(round_)

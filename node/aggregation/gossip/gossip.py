@@ -18,7 +18,7 @@ from node.host.checkpoint import State, Stateful
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
 from node.radio.buckets import Encoded
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.wire.device_stats import DeviceStats
 
@@ -60,7 +60,7 @@ class Gossip(Aggregator):
     def __init__(
         self,
         peers: Peers[Inbox],
-        radio: RadioState,
+        radio: DeviceRadio,
         loop: ExchangeLoop,
         exchange: GossipExchange,
         arrived: WeightedSum,
@@ -139,7 +139,7 @@ class Gossip(Aggregator):
         """
         self._peers.leaves = is_last
         size = mixing_step(self._aggregation, round_)
-        row = self._radio.row
+        row = self._radio.links.row
         for number in range(self._aggregation.gossip_steps):
             step = GossipStep(self._peers.device, round_, number, size, row.weights, row.shares)
             message = self.method.message(x, step)
@@ -150,13 +150,13 @@ class Gossip(Aggregator):
             self.method.update_(x, Answers(decoded, arrived, round_), step)
             arrived.release()
             self._loop.watch.lap("mix")
-            if self._radio.is_out_of_time:
+            if self._radio.meter.is_out_of_time:
                 # It cannot send any more, and its neighbours wait until it announces that it leaves.
                 break
         if self._radio.links_change or (self._radio.policy and self._radio.policy.energy):
             self._radio.end_round()
         if self._radio.links_change:
-            self._peers.end_round(self._radio.air_s)
+            self._peers.end_round(self._radio.meter.air_s)
         return Outcome(self._exchange.mean_stats, deadlines_missed=self._loop.end_round())
 
     def exchange(
@@ -184,4 +184,4 @@ class Gossip(Aggregator):
     def end(self, num_rounds: int, *, leaves: bool) -> None:
         """Tell the neighbours if this device leaves before the end of the run, or if they may wait for it."""
         self._peers.leaves = leaves
-        self._peers.end_waits(num_rounds, self._radio.air_s, always=leaves)
+        self._peers.end_waits(num_rounds, self._radio.meter.air_s, always=leaves)

@@ -23,7 +23,7 @@ from node.radio.codecs.codec import Codec
 from node.radio.link_layer import LinkLayer
 from node.radio.packets import spans
 from node.radio.phy import FrameFormat
-from node.radio.radio import SlotTiming
+from node.radio.round_links import SlotTiming
 from node.transport.payloads import SendBuffer
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.wire.codecs.codec import Layout
@@ -101,15 +101,15 @@ class Refresh:
             if not inbox.has_ended(device):
                 replaced &= self._gossip.mixed.get(device, False)
         self._copies.replace(self._arrived, replaced)
-        start_air_s = self._access.ack_start_s(self._end_air_s, self._radio.grid.slot, 0)
+        start_air_s = self._access.ack_start_s(self._end_air_s, self._radio.links.grid.slot, 0)
         end_air_s = start_air_s + self._access.ack_turn_s
         stamp = Stamp(start_air_s, self._gossip_step)
-        if not self._radio.can_send_until(end_air_s):
+        if not self._radio.meter.can_send_until(end_air_s):
             self._peers.send_void(neighbours, Kind.REFRESHED, stamp)
             return
         reached = self._peers.send(neighbours, Kind.REFRESHED, SendBuffer(np.packbits(replaced)), stamp)
         if reached:
-            self._radio.ledger.transmit(reached, self._access.ack_turn_s, start_air_s=start_air_s)
+            self._radio.meter.ledger.transmit(reached, self._access.ack_turn_s, start_air_s=start_air_s)
             self._end_air_s = end_air_s
 
     def _receive(self, device: int) -> None:
@@ -119,5 +119,5 @@ class Refresh:
             return
         replaced = np.unpackbits(frame.payload, count=self._layout.num_packets).view(np.bool_)
         self._copies.move(device, self._x, spans(replaced, self._layout))
-        self._radio.ledger.receive(device, self._access.ack_turn_s)
+        self._radio.meter.ledger.receive(device, self._access.ack_turn_s)
         self._end_air_s = max(self._end_air_s, frame.header.air_s + self._access.ack_turn_s)

@@ -10,7 +10,7 @@ from node.peers.neighbours import Peers
 from node.radio.buckets import Bucket, Inbound
 from node.radio.codecs.codec import Codec
 from node.radio.link import Link
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.arrays import Bytes
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
@@ -23,7 +23,7 @@ class SparseCodec(Codec):
     """Lets the method compress each bucket of its update."""
 
     def __init__(
-        self, peers: Peers[SyncInbox], radio: RadioState, experiment: Experiment, method: SparseLoCo
+        self, peers: Peers[SyncInbox], radio: DeviceRadio, experiment: Experiment, method: SparseLoCo
     ) -> None:
         super().__init__(peers, radio)
         self.method = method
@@ -75,7 +75,9 @@ class SparseMixer(Mixer):
         """Keep a bucket of a neighbour's update."""
         # The channel only marks packets as lost, so the first attempt has the bytes of all later ones.
         payload = inbound.payload[inbound.bucket.side_bytes :]
-        self._updates[inbound.device] = Update(payload, usable, self._link.radio.counters(inbound.device))
+        self._updates[inbound.device] = Update(
+            payload, usable, self._link.radio.counters.links[inbound.device]
+        )
 
     def finish_(self, bucket: Bucket, decoded: torch.Tensor | None) -> None:
         """Apply a bucket of all updates, with that of this device."""

@@ -46,8 +46,9 @@ class MessageSpec:
 class Surroundings(Protocol):
     """What the radio of a device tells a custom method. It is computed only if the method asks."""
 
-    method_log: Logged
-    """What the method has logged in this round."""
+    @property
+    def method_log(self) -> Logged:
+        """What the method has logged in this round."""
 
     def link_snrs_db(self, round_: int) -> Mapping[int, float]:
         """Return `GossipStep.snr_db`."""

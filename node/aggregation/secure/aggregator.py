@@ -18,7 +18,7 @@ from node.learning.model.flat_model import FlatModel
 from node.peers.inbox import SyncInbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.experiment import Experiment
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.notice import Position
@@ -50,7 +50,7 @@ class SecureAggregator(Aggregator):
         *,
         reducer: Reducer,
         control: Supervisor,
-        radio: RadioState,
+        radio: DeviceRadio,
         min_sites: int,
         ledger: SumLedger,
     ) -> None:
@@ -62,7 +62,7 @@ class SecureAggregator(Aggregator):
         def donate() -> None:
             position = reducer.position
             round_ = position.round - (position.call == ROUND_CALL)
-            membership.send_parameters(self.common_model, round_, radio.air_s)
+            membership.send_parameters(self.common_model, round_, radio.meter.air_s)
 
         self.sums = SecureSums(
             experiment,
@@ -144,7 +144,7 @@ class SecureAggregator(Aggregator):
         """Tell the neighbours that no sum can count on this device, unless all end here anyway."""
         if leaves or self.sums.reducer.joined_round == num_rounds:
             self._peers.leaves = True
-            self._peers.send_round_passed(num_rounds, self.sums.radio.air_s)
+            self._peers.send_round_passed(num_rounds, self.sums.radio.meter.air_s)
 
     def state_dict(self) -> State:
         """Return the common model of a script, whose checkpoints may have been written amid a round."""

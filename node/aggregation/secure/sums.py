@@ -56,7 +56,7 @@ class SecureSums(Collective):
             self._require_model_fits()
             digest = digest_of(x)
             secrecy = Secrecy.REPEATED if self.ledger.is_repeated(digest, round_) else Secrecy.NEW
-        roll = self.roll_call.take(Call.EXACT, 0, secrecy, self.radio.air_s)
+        roll = self.roll_call.take(Call.EXACT, 0, secrecy, self.radio.meter.air_s)
         if isinstance(roll, dict):
             return self._discard(_LOST)
         if not roll.has_quorum:
@@ -90,7 +90,7 @@ class SecureSums(Collective):
         limit = largest_value(self.experiment.devices) * large_unit(self.experiment.devices)
         _require_fit(value, limit, "a validation loss or a value of peer.mean", "scale it, or the labels")
         secrecy = Secrecy.NEW if call is Call.MEAN or self._has_own_model(call) else Secrecy.PUBLIC
-        roll = self.roll_call.take(call, num_steps, secrecy, self.radio.air_s)
+        roll = self.roll_call.take(call, num_steps, secrecy, self.radio.meter.air_s)
         if isinstance(roll, dict) and roll:
             return roll
         if isinstance(roll, dict):
@@ -203,24 +203,26 @@ class SecureSums(Collective):
     def _note_meeting(self, roll: Roll) -> None:
         """Wait for the slowest member in simulated time, and note which links have worked."""
         radio = self.radio
-        radio.advance_clock(max(radio.air_s, float(roll.entries["air_s"].max())))
+        radio.meter.advance_clock(max(radio.meter.air_s, float(roll.entries["air_s"].max())))
         peers = self.roll_call.peers
         for device in self._place_in(roll.notice).links:
-            radio.counters(device)
+            radio.counters.add_link(device)
         for device in peers.neighbours.keys() - roll.keys.keys():
-            radio.counters(device).missing = "dead" if peers.inbox.is_dead(device) else "wall"
+            radio.counters.links[device].missing = "dead" if peers.inbox.is_dead(device) else "wall"
 
     def _count_packets(self, share: Bytes, result: Notice) -> None:
         """Count a share for the parent and a result for each child, also if the sum is discarded."""
         place = self._place_in(result)
         for device in place.links:
             num_bytes = len(share if device == place.parent else result.values)
-            self.radio.counters(device).packets_sent += -(-num_bytes // self.experiment.codec.packet_bytes)
+            self.radio.counters.links[device].packets_sent += -(
+                -num_bytes // self.experiment.codec.packet_bytes
+            )
 
     def _note_model(self, roll: Roll) -> None:
         """Record where the values of a new model have come from."""
         for device in self._place_in(roll.notice).links:
-            self.radio.counters(device).attempts += 1
+            self.radio.counters.links[device].attempts += 1
         self._note_sources(roll.notice, self.experiment.devices)
 
     def _place_in(self, result: Notice) -> Place:

@@ -19,7 +19,8 @@ from node.aggregation.server.global_model import GlobalModel
 from node.aggregation.server.phases import Gather, Round, RoundPhase, Route
 from node.peers.neighbours import Stamp
 from node.radio.analog_link import AnalogLink
-from node.radio.radio import RadioState, SlotTiming
+from node.radio.radio import DeviceRadio
+from node.radio.round_links import SlotTiming
 from protocol.link.access.star import Star
 from protocol.link.budgets.max_energy import analog_uplink_j
 from protocol.wire.frame import Kind
@@ -38,7 +39,7 @@ class AnalogUpload(RoundPhase):
     @property
     def max_energy_j(self) -> float:
         """Energy that the budget reserves for the uplink of a round [J]."""
-        return analog_uplink_j(self._radio.grid.access, self._radio.hardware, self._max_links)
+        return analog_uplink_j(self._radio.links.grid.access, self._radio.hardware, self._max_links)
 
     @property
     def expected_bytes(self) -> Mapping[Kind, int]:
@@ -72,7 +73,7 @@ class AnalogGather(Gather):
     @property
     def max_energy_j(self) -> float:
         """Energy that the budget reserves for the uplink of a round [J]."""
-        return analog_uplink_j(self._radio.grid.access, self._radio.hardware, self._max_links)
+        return analog_uplink_j(self._radio.links.grid.access, self._radio.hardware, self._max_links)
 
     @property
     def expected_bytes(self) -> Mapping[Kind, int]:
@@ -90,7 +91,7 @@ class AnalogGather(Gather):
         inbox, link = self._peers.inbox, self._analog
         senders = {}
         for device in star.clients:
-            self._radio.counters(device)  # a client that stays silent is in the report, too
+            self._radio.counters.links[device]  # a client that stays silent is in the report, too
             yield partial(inbox.may_come, device, Kind.AMPLITUDES, self.part)
             frame = inbox.get(device, Kind.AMPLITUDES, part=self.part)
             if frame is None or not frame.is_void:
@@ -105,6 +106,6 @@ class AnalogGather(Gather):
         self._model.step_(round_.number)
 
 
-def _uplink_grid(radio: RadioState, star: Star) -> SlotTiming:
+def _uplink_grid(radio: DeviceRadio, star: Star) -> SlotTiming:
     turns = {device: turn.data for device, turn in star.uplinks.items()}
-    return replace(radio.grid, access=radio.grid.access.timed_uplink, turns=turns)
+    return replace(radio.links.grid, access=radio.links.grid.access.timed_uplink, turns=turns)

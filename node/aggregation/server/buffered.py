@@ -61,7 +61,7 @@ class BufferedGather(Gather):
         yield from self._receive(round_, inbounds, partial(self._enqueue, round_.number))
         # The link layer has seen frames that arrive in later rounds.
         full_air_s = self._step_(round_.number)
-        round_.ready_air_s = max(self._radio.air_s, full_air_s)
+        round_.ready_air_s = max(self._radio.meter.air_s, full_air_s)
         self._links.link.end_air_s = round_.ready_air_s
         round_.busy_until_air_s = dict.fromkeys(self._queue, inf)
 
@@ -78,13 +78,13 @@ class BufferedGather(Gather):
         filling = fill_buffer(self._experiment, self._queue, round_)
         me = self._peers.device
         self._model.expect(list(filling.staleness_rounds))
-        now_air_s = max(self._radio.air_s, filling.air_s)
+        now_air_s = max(self._radio.meter.air_s, filling.air_s)
         for device, staleness in filling.staleness_rounds.items():
             values, usable, sent_air_s = self._updates[device]
             age = Age.of(self._queue[device].round, sent_air_s, round_=round_, air_s=now_air_s)
             self._model.add_stale_update_(device, values, usable, age)
             if device != me:
-                self._radio.counters(device).stale_rounds = staleness
+                self._radio.counters.links[device].stale_rounds = staleness
                 if usable.any():  # without an age: a client gets no newer model while its update waits
                     self._radio.sources.add_uplink(device)
         self._model.step_(round_)

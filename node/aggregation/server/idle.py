@@ -64,7 +64,7 @@ class _SparingRole(Role):
 
     def _record_idle_link(self, device: int, *, is_missing: bool) -> None:
         """Report a link as if it had carried its void frames, so that reports do not depend on workers."""
-        self._links.radio.counters(device)
+        self._links.radio.counters.add_link(device)
         if is_missing:
             self._links.link.record_missing(device)
         if not self._peers.inbox.is_dead(device):
@@ -151,7 +151,7 @@ class SleepingClient(_SparingRole):
         self._loop.watch.add("wait", share_wall_s)
         self._record_idle_link(SERVER, is_missing=number not in self._ends_air_s)
         radio = self._links.radio
-        radio.end_exchange(max(radio.air_s, self._ends_air_s.pop(number, 0.0)))
+        radio.end_exchange(max(radio.meter.air_s, self._ends_air_s.pop(number, 0.0)))
 
     def _sleep(self, round_: int) -> None:
         """Wait until the server has ended a round, or is given up as in any other round; raises Leave."""

@@ -36,7 +36,7 @@ class ServerLinks(ProgramRunner):
 
     def run(self, loop: ExchangeLoop, round_: int, ack_turns: dict[int, int], program: Program) -> None:
         """Run the program of a round, in which this device acknowledges each sender in its `ack_turns`."""
-        grid = replace(self.radio.grid, turns=ack_turns)
+        grid = replace(self.radio.links.grid, turns=ack_turns)
         self.link.begin(round_, SCHEDULED, grid, acknowledged=self.acknowledged)
         self._start([program])  # it listens before any frame is processed
         while self._waits:  # after a silent client, the others get new time for their ACKs

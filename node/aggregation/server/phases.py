@@ -134,7 +134,7 @@ class RoundPhase(ABC):
     @property
     def max_energy_j(self) -> float:
         """The energy that the budget reserves for this phase in a round."""
-        access = self._radio.grid.access
+        access = self._radio.links.grid.access
         hardware = self._radio.hardware
         if self.is_downlink and access.has_ideal_downlink:
             return 0.0
@@ -238,7 +238,9 @@ class RoundPhase(ABC):
                     use(inbound)
                     inbound.release()
                 elif inbound.header is not None:  # a void frame ends the vector, and carries only a time
-                    void_air_s = min(inbound.header.air_s, round_.deadline_air_s, self._radio.until_air_s)
+                    void_air_s = min(
+                        inbound.header.air_s, round_.deadline_air_s, self._radio.meter.until_air_s
+                    )
                     link.end_air_s = max(link.end_air_s, void_air_s)
                     del fallbacks[inbound.device]
                     continue
@@ -250,9 +252,9 @@ class RoundPhase(ABC):
     def _charge_coding(self, round_: Round, num_links: int) -> None:
         """Charge the compression of a round, which precedes the first frame of this device."""
         if self._cycles:
-            self._radio.charge_coding(self._cycles * num_links)
-            round_.ready_air_s = max(round_.ready_air_s, self._radio.air_s)
-            self._link.end_air_s = max(self._link.end_air_s, self._radio.air_s)
+            self._radio.meter.charge_coding(self._cycles * num_links)
+            round_.ready_air_s = max(round_.ready_air_s, self._radio.meter.air_s)
+            self._link.end_air_s = max(self._link.end_air_s, self._radio.meter.air_s)
 
     def _may_answer(self, server: int) -> bool:
         """Return whether the server's frame that follows the uplinks is still to come."""
@@ -357,10 +359,10 @@ class Broadcast(RoundPhase):
 
     def _broadcast(self, round_: Round, star: Star) -> Program:
         # The ACK for a straggler may lie beyond the budget, rounds ahead; that does not end the run.
-        self._radio.is_out_of_time = False
+        self._radio.meter.forget_missed_transmissions()
         turns = {d: turn.data for d, turn in star.downlinks.items() if self._is_free(round_, d, turn)}
         sent = yield from self._send(round_, self._vector, turns, lambda: True)
-        if self._links.acknowledged and not self._radio.grid.access.has_ideal_downlink:
+        if self._links.acknowledged and not self._radio.links.grid.access.has_ideal_downlink:
             yield from sent
             self._codec.acknowledge({device: outbound for outbound in sent for device in outbound.turns})
         others = [device for device in star.clients if device not in turns and device not in star.idle]
@@ -368,7 +370,7 @@ class Broadcast(RoundPhase):
 
     def _is_free(self, round_: Round, device: int, turn: Turn) -> bool:
         """Return whether a client is still in the run, and done with its last update when its turn begins."""
-        grid = self._radio.grid
+        grid = self._radio.links.grid
         start_air_s = grid.access.downlink.data_start_s(round_.ready_air_s, grid.slot, turn.data)
         is_busy = round_.busy_until_air_s.get(device, 0.0) > start_air_s
         is_busy |= round_.skips_unheard and device in round_.unheard

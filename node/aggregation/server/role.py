@@ -98,14 +98,14 @@ class Role(Aggregator):
                 self._links.radio.sources.add_training()
         self._peers.leaves = is_last
         sent = update if contributes else None
-        self._exchange(Round(round_, sent, self._links.radio.air_s, weights=self.device_weights))
+        self._exchange(Round(round_, sent, self._links.radio.meter.air_s, weights=self.device_weights))
         has_left = self._links.has_server_left(self._last_part)
         return Outcome(deadlines_missed=self._loop.end_round(), server_has_left=has_left)
 
     def end(self, num_rounds: int, *, leaves: bool) -> None:
         """Tell the other end, which may be behind, that this device sends nothing more."""
         self._peers.leaves = True
-        self._peers.send_round_passed(num_rounds, self._links.radio.air_s)
+        self._peers.send_round_passed(num_rounds, self._links.radio.meter.air_s)
 
     @property
     def _last_part(self) -> int:
@@ -139,7 +139,7 @@ class Role(Aggregator):
             for other in self._phases:
                 if other.part == phase.part:  # the opposite direction adds its ACKs
                     sizes.update(other.expected_bytes)
-            modulations = link.radio.grid.access.modulations
+            modulations = link.radio.links.grid.access.modulations
             of_uplink = Kind.ACK if phase.is_downlink else Kind.PARAMETERS
             variable_kinds = (of_uplink,) if has_variable_messages(self._experiment) else ()
             formats[phase.part] = PartFormat(

@@ -69,14 +69,14 @@ class ScheduledRole(Role, ABC):
         self._radio = radio
         assert radio.policy is not None
         self._policy = radio.policy
-        radio.grid = replace(radio.grid, access=_without_slots(radio.grid.access))
+        radio.use_access(_without_slots(radio.links.grid.access))
         self._star = Star(SERVER, (), {}, {})
         """The links of the downlinks or the uplinks that are under way."""
         phases = create_phases(learner, links, lambda _: self._star, answer_part=END)
         super().__init__(learner.experiment, links, loop, learner.x, learner.scaffold, phases)
         self._downlinks = [phase for phase in phases if phase.is_downlink]
         self._uplinks = [phase for phase in phases if phase not in self._downlinks]
-        most = Signalling.at_most(learner.experiment, radio.grid.access)
+        most = Signalling.at_most(learner.experiment, radio.links.grid.access)
         self._signalling_j = sum(most.tx_rx_j(radio.hardware, learner.device))
         self._signalling = most
         self._has_reports = False
@@ -92,10 +92,10 @@ class ScheduledRole(Role, ABC):
 
     def open_round(self, round_: int) -> bool:
         """Exchange the schedule and the model, and set this device's choice; raises BadInput."""
-        with self._radio.communicating():
+        with self._radio.meter.communicating():
             self._loop.pace()
             self._radio.reserve(self.max_energy_j)
-            self._links.run(self._loop, round_, self._radio.grid.turns, self._opening(round_))
+            self._links.run(self._loop, round_, self._radio.links.grid.turns, self._opening(round_))
         choice = self._radio.choice
         assert choice is not None
         self._begin_training(round_, is_chosen=choice.trains)
@@ -125,7 +125,7 @@ class ScheduledRole(Role, ABC):
     def _exchange(self, round_: Round) -> None:
         self._loop.pace()
         self._radio.reserve(sum(phase.max_energy_j for phase in self._uplinks) + self._signalling_j)
-        self._links.run(self._loop, round_.number, self._radio.grid.turns, self._program(round_))
+        self._links.run(self._loop, round_.number, self._radio.links.grid.turns, self._program(round_))
 
     @property
     def _last_part(self) -> int:
@@ -169,7 +169,7 @@ class ScheduledRole(Role, ABC):
         part: int = SCHEDULE,
     ) -> None:
         outgoing = SendBuffer(np.frombuffer(np.array(numbers, dtype="<f8").tobytes() + more, np.uint8).copy())
-        self._peers.send(devices, kind, outgoing, Stamp(self._radio.air_s, part))
+        self._peers.send(devices, kind, outgoing, Stamp(self._radio.meter.air_s, part))
 
     def _send_time(self, devices: Sequence[int], part: int, air_s: float) -> None:
         self._peers.send_void(devices, Kind.PARAMETERS, Stamp(air_s, part))
@@ -197,20 +197,20 @@ class SchedulingServer(ScheduledRole):
     def _opening(self, round_: int) -> Program:
         clients = tuple(self._peers.neighbours)
         radio = self._radio
-        self._deadline_air_s = radio.air_s + self._experiment.aggregation.round_deadline_air_s
+        self._deadline_air_s = radio.meter.air_s + self._experiment.aggregation.round_deadline_air_s
         yield from self._await(clients, Kind.STATE, SCHEDULE)
         self._announce(round_, self._frames(clients, Kind.STATE, SCHEDULE))
         # All devices begin with the same model. A codec begins the memories of all clients in each round.
         receivers = self._training if round_ else ()
-        is_broadcast = radio.grid.access.radio.cast == "broadcast"
+        is_broadcast = radio.links.grid.access.radio.cast == "broadcast"
         downlinks = dict.fromkeys(receivers, Turn()) if is_broadcast else _turns(receivers)
         has_memory = self._experiment.codec.has_memory and not self._experiment.aggregation.has_ideal_downlink
         self._star = Star(SERVER, clients if has_memory else (*downlinks,), {}, downlinks)
-        start_air_s = radio.air_s + self._signalling.schedule_s
+        start_air_s = radio.meter.air_s + self._signalling.schedule_s
         yield from _run(self._downlinks, Round(round_, None, start_air_s))
         end_air_s = max(start_air_s, self._links.end())
         if radio.config.access == "tdma":
-            end_air_s = radio.air_s + sum(self._airtimes_s().values())
+            end_air_s = radio.meter.air_s + sum(self._airtimes_s().values())
         self._send_time(self._training, TRAINING, end_air_s)
         self._links.link.end_air_s = end_air_s
 
@@ -226,11 +226,11 @@ class SchedulingServer(ScheduledRole):
         policy.decided = decided
         self._training = tuple(device for device in states if decided.trains[device])
         self._sending = tuple(np.flatnonzero(decided.sends).tolist())
-        self._signalling = Signalling.of(radio.grid.access, len(self._training))
+        self._signalling = Signalling.of(radio.links.grid.access, len(self._training))
         self._has_reports = policy.is_private
         receivers: dict[tuple[Choice, bytes], list[int]] = {}
         for device in self._training:
-            radio.counters(device)
+            radio.counters.add_link(device)
             values = pack_values(policy.values_of(device)) if self._values_bytes else b""
             if radio.channel:
                 both = [radio.quality(device, SERVER), radio.quality(SERVER, device)]
@@ -243,14 +243,16 @@ class SchedulingServer(ScheduledRole):
             self._send_numbers(devices, Kind.SCHEDULE, numbers, values)
             if any(extra):
                 self._send_numbers(devices, Kind.SCHEDULE, extra, part=TRAINING)
-        radio.ledger.transmit(self._training, self._signalling.schedule_s)
+        radio.meter.ledger.transmit(self._training, self._signalling.schedule_s)
         silent = [device for device in self._peers.neighbours if device not in self._training]
-        self._peers.send_void(silent, Kind.SCHEDULE, Stamp(radio.air_s, SCHEDULE))
+        self._peers.send_void(silent, Kind.SCHEDULE, Stamp(radio.meter.air_s, SCHEDULE))
         for device in absent:
             self._links.link.record_missing(device)
         default = policy.limits.default(SERVER)  # the downlink keeps the configured power, band and bits
-        radio.choice = decided.of(SERVER)._replace(
-            tx_power_dbm=default.tx_power_dbm, band_share=default.band_share, bits=default.bits
+        radio.follow(
+            decided.of(SERVER)._replace(
+                tx_power_dbm=default.tx_power_dbm, band_share=default.band_share, bits=default.bits
+            )
         )
 
     def _begin_affordable(self, round_: int, decided: Decisions, private: Mapping[int, Private]) -> Decisions:
@@ -298,16 +300,16 @@ class SchedulingServer(ScheduledRole):
             ends_s = self._end_turns(before_s)
             self._drop_late(round_, ends_s)
             yield from combining
-        end_air_s = max(radio.air_s, min(max(ends_s.values(), default=0.0), self._deadline_air_s))
+        end_air_s = max(radio.meter.air_s, min(max(ends_s.values(), default=0.0), self._deadline_air_s))
         if self._experiment.budget.recharges and not (self._training or self._trains):
             # As in gossip, or waiting for energy would take no time.
-            end_air_s = min(radio.air_s + max(training_s(self._experiment)), self._deadline_air_s)
+            end_air_s = min(radio.meter.air_s + max(training_s(self._experiment)), self._deadline_air_s)
         self._send_time((*self._peers.neighbours,), END, end_air_s)
         self._links.link.end_air_s = end_air_s
 
     def _drop_late(self, round_: Round, ends_s: Mapping[int, float]) -> None:
         """Discard updates whose turns end after the deadline, at which a policy may aim exactly."""
-        latest_s = max(self._deadline_air_s, self._radio.air_s) + TOLERANCE
+        latest_s = max(self._deadline_air_s, self._radio.meter.air_s) + TOLERANCE
         for inbound in round_.uplinks:
             if inbound.has_arrived and ends_s.get(inbound.device, 0.0) > latest_s:
                 inbound.intact = np.zeros_like(inbound.intact)
@@ -318,7 +320,7 @@ class SchedulingServer(ScheduledRole):
         radio = self._radio
         trained = self._frames(self._training, Kind.PARAMETERS, TRAINING)
         for device in trained if self._has_reports else ():
-            radio.ledger.receive(device, self._signalling.report_s)
+            radio.meter.ledger.receive(device, self._signalling.report_s)
         # A compressed update is ready later than the local steps end.
         sent = self._frames(trained, Kind.PARAMETERS, MODEL)
         ready_s = {
@@ -338,7 +340,7 @@ class SchedulingServer(ScheduledRole):
 
     def _airtimes_s(self) -> dict[int, float]:
         """Return the airtime that the link to each client that trains has taken in this round [s]."""
-        accounts = {device: self._radio.ledger.account(device) for device in self._training}
+        accounts = {device: self._radio.meter.ledger.account(device) for device in self._training}
         return {device: one.tx_air_s + one.rx_air_s for device, one in accounts.items()}
 
 
@@ -355,7 +357,7 @@ class ScheduledClient(ScheduledRole):
 
     def _opening(self, round_: int) -> Program:
         radio = self._radio
-        radio.choice = self._policy.limits.default(self._peers.device).resting()
+        radio.follow(self._policy.limits.default(self._peers.device).resting())
         self._send_numbers((SERVER,), Kind.STATE, self._state)
         yield from self._await((SERVER,), Kind.SCHEDULE, SCHEDULE)
         schedule = self._peers.inbox.get(SERVER, Kind.SCHEDULE, part=SCHEDULE)
@@ -365,7 +367,8 @@ class ScheduledClient(ScheduledRole):
         if schedule is None or schedule.is_void:
             return
         sends, power_dbm, share, bits, steps, cpu_hz, num_clients, flags = _numbers(schedule)
-        radio.choice = Choice(True, bool(sends), power_dbm, share, int(bits), int(steps), cpu_hz)
+        choice = Choice(True, bool(sends), power_dbm, share, int(bits), int(steps), cpu_hz)
+        radio.follow(choice)
         self._policy.received = unpack_values(
             schedule.payload[_SCHEDULE_BYTES:][: self._values_bytes].tobytes()
         )
@@ -373,18 +376,18 @@ class ScheduledClient(ScheduledRole):
             up, down = schedule.payload[-_QUALITY_BYTES:].view("<f8").reshape(2, -1).tolist()
             me = self._peers.device
             radio.channel.qualities = {(me, SERVER): Quality(*up), (SERVER, me): Quality(*down)}
-        self._signalling = Signalling.of(radio.grid.access, int(num_clients))
+        self._signalling = Signalling.of(radio.links.grid.access, int(num_clients))
         self._has_reports = bool(int(flags) & _HAS_REPORTS)
-        radio.counters(SERVER)
-        radio.ledger.receive(SERVER, self._signalling.schedule_s)
+        radio.counters.add_link(SERVER)
+        radio.meter.ledger.receive(SERVER, self._signalling.schedule_s)
         self._star = Star(SERVER, (), {}, _turns([self._peers.device]))
-        downlinks = _run(self._downlinks if round_ else (), Round(round_, None, radio.air_s))
+        downlinks = _run(self._downlinks if round_ else (), Round(round_, None, radio.meter.air_s))
         self._links.link.process_frames(self._loop.watch)  # the model may have come with the schedule
         extra = self._await((SERVER,) if int(flags) & _HAS_EXTRA_COSTS else (), Kind.SCHEDULE, TRAINING)
         yield from chain(downlinks, extra, self._await((SERVER,), Kind.PARAMETERS, TRAINING))
         if frame := self._peers.inbox.get(SERVER, Kind.SCHEDULE, part=TRAINING):
             extra_s, extra_j = _numbers(frame)
-            radio.choice = radio.choice._replace(extra_s=extra_s, extra_j=extra_j)
+            radio.follow(choice._replace(extra_s=extra_s, extra_j=extra_j))
         self._follow_clock(TRAINING)
 
     def _program(self, round_: Round) -> Program:
@@ -393,9 +396,9 @@ class ScheduledClient(ScheduledRole):
         assert choice is not None
         ending = self._await((SERVER,) if self._is_answered else (), Kind.PARAMETERS, END)
         if choice.trains:
-            self._send_time((SERVER,), TRAINING, radio.air_s)
+            self._send_time((SERVER,), TRAINING, radio.meter.air_s)
             if self._has_reports:
-                radio.ledger.transmit((SERVER,), self._signalling.report_s)
+                radio.meter.ledger.transmit((SERVER,), self._signalling.report_s)
         self._star = Star(SERVER, (), _turns([self._peers.device]), {})
         yield from chain(_run(self._uplinks if choice.sends else (), round_), ending)
         self._follow_clock(END)
@@ -404,7 +407,7 @@ class ScheduledClient(ScheduledRole):
         """End the exchange at the time that the server has sent."""
         if frame := self._peers.inbox.get(SERVER, Kind.PARAMETERS, part=part):
             is_cut = part == END and self._experiment.aggregation.server_skips_stragglers
-            self._links.link.end_air_s = max(0.0 if is_cut else self._radio.air_s, frame.header.air_s)
+            self._links.link.end_air_s = max(0.0 if is_cut else self._radio.meter.air_s, frame.header.air_s)
 
 
 def _without_slots(access: Access) -> Access:

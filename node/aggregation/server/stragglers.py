@@ -34,11 +34,11 @@ class StragglerRole(Role):
     def begin_round(self, round_: int) -> None:
         """Keep the model from which this device trains, and the time."""
         super().begin_round(round_)
-        self._began_air_s = self._links.radio.air_s
+        self._began_air_s = self._links.radio.meter.air_s
 
     def postpone_round(self, delay_air_s: float) -> None:
         """Let the round begin now; its local steps have not been charged yet."""
-        self._began_air_s = self._links.radio.air_s
+        self._began_air_s = self._links.radio.meter.air_s
 
     def _exchange(self, round_: Round) -> None:
         if self._peers.device == SERVER:
@@ -49,7 +49,7 @@ class StragglerRole(Role):
     def _serve(self, round_: Round) -> None:
         aggregation = self._experiment.aggregation
         if aggregation.staleness_rounds:  # the server's own update waits in its queue like any other
-            self._links.radio.advance_clock(self._began_air_s)
+            self._links.radio.meter.advance_clock(self._began_air_s)
         deadline_air_s = self._began_air_s + aggregation.round_deadline_air_s
         round_.deadline_air_s = max(deadline_air_s, round_.ready_air_s)
         round_.busy_until_air_s = dict(self._busy_until_air_s)
@@ -59,9 +59,9 @@ class StragglerRole(Role):
 
     def _follow_server(self, round_: Round) -> None:
         radio, inbox = self._links.radio, self._peers.inbox
-        radio.advance_clock(self._began_air_s)
+        radio.meter.advance_clock(self._began_air_s)
         super()._exchange(round_)
         model, last = (inbox.get(SERVER, Kind.PARAMETERS, part=self._phases[k].part) for k in (0, -1))
         self.sits_out = model is None or model.is_void
         if last is not None and last.is_void:
-            radio.advance_clock(min(max(last.header.air_s, self._began_air_s), radio.air_s))
+            radio.meter.advance_clock(min(max(last.header.air_s, self._began_air_s), radio.meter.air_s))

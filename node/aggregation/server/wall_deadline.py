@@ -37,7 +37,7 @@ class DeadlineRole(Role):
         if self._peers.device == SERVER:
             self._record_stragglers(round_)
             # A client that is still training learns from this that it can skip the round.
-            self._peers.send_round_passed(round_.number + 1, self._links.radio.air_s)
+            self._peers.send_round_passed(round_.number + 1, self._links.radio.meter.air_s)
         else:
             model = self._peers.inbox.get(SERVER, Kind.PARAMETERS, part=self._phases[0].part)
             self.sits_out = model is None or model.is_void
@@ -62,5 +62,5 @@ class DeadlineRole(Role):
             self._links.link.record_missing(device)  # it had no model to train from
         returning = set(filter(inbox.is_returning, round_.unheard))
         for device in returning:  # it was not awaited
-            self._links.radio.counters(device).missing = "dead"
+            self._links.radio.counters.links[device].missing = "dead"
         self._stragglers = frozenset(d for d in round_.unheard - returning if not inbox.has_ended(d))

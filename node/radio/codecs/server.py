@@ -19,7 +19,7 @@ from node.peers.neighbours import Peers
 from node.radio.buckets import Bucket, Inbound, Outbound
 from node.radio.codecs.differences import DifferenceCodec, differences_of, receipt
 from node.radio.packets import spread, take_packets
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.arrays import Bytes, Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.link.bit_errors import Mask
@@ -32,7 +32,7 @@ class UplinkEncoder(DifferenceCodec):
     """Compresses the updates of a client, with error feedback."""
 
     def __init__(
-        self, peers: Peers[SyncInbox], radio: RadioState, experiment: Experiment, layout: Layout
+        self, peers: Peers[SyncInbox], radio: DeviceRadio, experiment: Experiment, layout: Layout
     ) -> None:
         super().__init__(peers, radio, experiment)
         self._residual = Residual(differences_of(layout))
@@ -57,7 +57,7 @@ class DownlinkEncoder(DifferenceCodec):
     def __init__(
         self,
         peers: Peers[SyncInbox],
-        radio: RadioState,
+        radio: DeviceRadio,
         experiment: Experiment,
         layout: Layout,
         x: torch.Tensor,
@@ -108,7 +108,7 @@ class DownlinkDecoder(DifferenceCodec):
     def __init__(
         self,
         peers: Peers[SyncInbox],
-        radio: RadioState,
+        radio: DeviceRadio,
         experiment: Experiment,
         layout: Layout,
         x: torch.Tensor,

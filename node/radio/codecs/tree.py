@@ -19,7 +19,7 @@ from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers
 from node.radio.buckets import Bucket
 from node.radio.codecs.differences import DifferenceCodec, differences_of
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.arrays import Bytes, Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.link.common_reference import CommonReference
@@ -61,7 +61,7 @@ class TreeCodec(DifferenceCodec):
     def __init__(
         self,
         peers: Peers[SyncInbox],
-        radio: RadioState,
+        radio: DeviceRadio,
         experiment: Experiment,
         chunks: Sequence[Chunk],
         x: torch.Tensor,

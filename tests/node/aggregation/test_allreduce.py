@@ -232,7 +232,7 @@ def test_chunks_have_different_fades(kind):
     """A schedule takes longer than gossip; its late frames must not all share the last fade."""
     experiment = experiment_of(LOSSY, devices=6, kind=kind, chunks=4)
     device = scheduled(experiment, of_six(kind), 0, Port(Ether(6), 0))
-    averaging, link = device.aggregator._allreduce, device.radio.links[1]
+    averaging, link = device.aggregator._allreduce, device.radio.link_channels[1]
     layout = frame_layout(experiment, NUM_VALUES).cut(6)[0].layout
     gains = [
         link.gains(TransmissionKey(0, 1, 1, 0, part=part), layout, averaging._route.grid.access)[0]

@@ -354,7 +354,7 @@ def test_clock_waits_for_frame_or_deadline(radio, began_s, deadline_air_s, missi
     device.exchange(0)
     assert device.radio.tally().link_reports()[1].missing == missing
     acknowledged_s = ACK_S if radio.symmetric and not missing else 0.0
-    assert device.radio.air_s == pytest.approx(clock_s * FRAME_S + acknowledged_s)
+    assert device.radio.meter.air_s == pytest.approx(clock_s * FRAME_S + acknowledged_s)
 
 
 def test_late_frame_is_acknowledged_as_lost():
@@ -409,5 +409,5 @@ def test_no_simulated_time_with_wall_clock():
     )
     device = Device(experiment, complete(2), 0, Script(frame_from(experiment, 1, air_s=5.0)))
     device.exchange(0, trained=Trained(1.0, 32, 0.5))
-    assert device.radio.air_s == 0
+    assert device.radio.meter.air_s == 0
     assert device.radio.tally().round_cost().compute_air_s == device.radio.tally().round_cost().idle_j == 0

@@ -157,7 +157,7 @@ class RecordingPlanner(Planner):
 
     def record_exchange(self, round_, heard):
         super().record_exchange(round_, heard)
-        self.recorded.setdefault(self._radio.grid.slot, []).append((self._wanted, self._mean))
+        self.recorded.setdefault(self._radio.links.grid.slot, []).append((self._wanted, self._mean))
 
 
 def test_mean_local_steps_is_harmonic(monkeypatch):

@@ -9,7 +9,7 @@ from coordinator.network.network import lay_out
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.radio_warnings import radio_warnings
 from hearsay.testing import check_channel
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.errors import BadInput
 from protocol.experiment.base.method_specs import DeclaredMethod
 from protocol.experiment.sized import with_method
@@ -181,7 +181,7 @@ def test_a_device_that_was_away_has_the_memory_of_the_others(policy):
     start = rehearse(experiment).starts[1]
     memories = []
     for rounds in (range(5), [4]):
-        radio = RadioState(experiment, start, frame_layout(experiment, NUM_VALUES), 1)
+        radio = DeviceRadio(experiment, start, frame_layout(experiment, NUM_VALUES), 1)
         for round_ in rounds:
             (radio.enter_round if policy else radio.channel.begin_planned)(round_)
         memories.append(radio.state_dict()["channel"])

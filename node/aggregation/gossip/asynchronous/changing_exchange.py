@@ -29,26 +29,26 @@ class AsyncChangingExchange(AsyncExchange[AsyncChangingInbox]):
 
     def encode(self, x: torch.Tensor, round_: int, gossip_step: int, stats: DeviceStats) -> Encoded:
         """Encode the parameters x, shape (num_values,), unless this round has no receiver."""
-        if self._radio.row.shares:
+        if self._radio.links.row.shares:
             return super().encode(x, round_, gossip_step, stats)
-        self._announce_clock(round_, self._radio.air_s)
+        self._announce_clock(round_, self._radio.meter.air_s)
         return Encoded({}, None)
 
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
         """Send the frame to this round's receivers, and expect those of its senders."""
         super().begin(sent, round_, gossip_step)
         radio, me = self._radio, self._peers.device
-        self._peers.send_void(radio.row.only_heard, Kind.PARAMETERS, Stamp(radio.air_s))
+        self._peers.send_void(radio.links.row.only_heard, Kind.PARAMETERS, Stamp(radio.meter.air_s))
         # A device receives nothing in its sleep or after the run, so it first awaits all outstanding frames.
         goes_on = round_ + 1 < self._experiment.rounds and awake_in(self._experiment, round_ + 1)[me]
-        self._peers.inbox.expect(radio.row, is_all_due=not goes_on)
-        if not radio.row.is_awake:  # for as long as it would have trained and sent
-            grid, ready_air_s = self._link.grid, radio.air_s + training_s(self._experiment)[me]
+        self._peers.inbox.expect(radio.links.row, is_all_due=not goes_on)
+        if not radio.links.row.is_awake:  # for as long as it would have trained and sent
+            grid, ready_air_s = self._link.grid, radio.meter.air_s + training_s(self._experiment)[me]
             self._sent_air_s = grid.access.data_start_s(ready_air_s, grid.slot, 0) + grid.access.data_turn_s
 
     @property
     def _max_frames(self) -> int:
-        return super()._max_frames + len(self._radio.row.weights)
+        return super()._max_frames + len(self._radio.links.row.weights)
 
     def _announce_clock(self, next_round: int, air_s: float) -> None:
         """Announce the clock only if it is paced: waiting for the frames themselves cannot deadlock."""
@@ -62,7 +62,7 @@ class AsyncChangingExchange(AsyncExchange[AsyncChangingInbox]):
             of_round: dict[int, float] = {}
             for (_, device, weight), frame in taken:
                 if isinstance(frame, str):
-                    self._radio.counters(device).missing = frame
+                    self._radio.counters.links[device].missing = frame
                 elif weight is not None:
                     x, usable = self._link.receive(frame, self._arrived.s, watch)
                     models[device] = NeighbourModel(round_, x, usable, frame.header.air_s)
@@ -73,5 +73,5 @@ class AsyncChangingExchange(AsyncExchange[AsyncChangingInbox]):
         self._arrived.clear_()
         for device, weight in weights.items():
             model = models[device]
-            self._radio.counters(device).stale_rounds = inbox.round - model.round
+            self._radio.counters.links[device].stale_rounds = inbox.round - model.round
             self._add_model(device, model, weight)

@@ -12,7 +12,7 @@ from node.aggregation.mixing import WeightedSum
 from node.peers.changing_peers import ChangingPeers
 from node.peers.frame_filter import FrameSpec, PartFormat
 from node.peers.neighbours import Peers
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.transport.transport import Transport
 from protocol.link.access.medium_access import Access
 from protocol.wire.codecs.codec import Layout
@@ -21,10 +21,10 @@ from protocol.wire.messages.from_coordinator import Start, Welcome
 
 
 def meet_asynchronously(
-    welcome: Welcome, start: Start, transport: Transport, radio: RadioState, layout: Layout
+    welcome: Welcome, start: Start, transport: Transport, radio: DeviceRadio, layout: Layout
 ) -> tuple[Peers[AsyncInbox], Callable[[WeightedSum], GossipExchange]]:
     """Connect to the neighbours; return them, and a function that creates the exchange for an accumulator."""
-    experiment, access = welcome.experiment, radio.grid.access
+    experiment, access = welcome.experiment, radio.links.grid.access
     peers: Peers[AsyncInbox]
     create_exchange: Callable[[WeightedSum], GossipExchange]
     if start.links_change:

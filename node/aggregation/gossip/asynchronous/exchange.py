@@ -18,7 +18,7 @@ from node.host.stopwatch import Stopwatch
 from node.peers.neighbours import Peers
 from node.radio.buckets import Encoded
 from node.radio.packets import decoded_copy, encode_packets, rounding_stream
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from protocol.experiment.experiment import Experiment
 from protocol.link.bit_errors import Mask
 from protocol.link.budgets import max_energy
@@ -46,7 +46,7 @@ class AsyncExchange[InboxT: AsyncInbox]:
         self,
         experiment: Experiment,
         peers: Peers[InboxT],
-        radio: RadioState,
+        radio: DeviceRadio,
         layout: Layout,
         arrived: WeightedSum,
     ) -> None:
@@ -82,20 +82,20 @@ class AsyncExchange[InboxT: AsyncInbox]:
 
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
-        now_air_s = self._radio.air_s  # stands for the time of sending, which formats up to 8 lack
+        now_air_s = self._radio.meter.air_s  # stands for the time of sending, which formats up to 8 lack
         copies: dict[int, list[Any]] = {d: [*copy, now_air_s] for d, copy in state["copies"].items()}
         self._copies = {d: NeighbourModel(*copy[:4]) for d, copy in copies.items()}
         self._peers.inbox.load_state_dict(state["inbox"])
         self._peers.load_state_dict(state["sent"])
         if departures := state.get("departures"):
             # A neighbour that was ahead repeats its last rounds, in which it waits for this device's clock.
-            self._peers.send_not_before(departures, state["next_round"], self._radio.air_s)
+            self._peers.send_not_before(departures, state["next_round"], self._radio.meter.air_s)
             self._peers.inbox.restore_departures(departures)
 
     @property
     def max_energy_j(self) -> float:
         """Maximum energy that the next round can cost this device, idling excluded [J]."""
-        access, degree = self._link.grid.access, len(self._radio.row.shares)
+        access, degree = self._link.grid.access, len(self._radio.links.row.shares)
         return max_energy.digital_step_j(access, self._radio.hardware, degree, receives=self._max_frames)
 
     def encode(self, x: torch.Tensor, round_: int, gossip_step: int, stats: DeviceStats) -> Encoded:
@@ -103,11 +103,11 @@ class AsyncExchange[InboxT: AsyncInbox]:
         [outgoing] = self._buffers.take(1)
         seed, me = self._radio.seed, self._peers.device
         rounding = rounding_stream(self._layout, seed, round_, part=gossip_step, device=me)
-        self._radio.values_out_of_range += encode_packets(x, self._layout, outgoing.payload, rounding)
+        self._radio.counters.add_out_of_range(encode_packets(x, self._layout, outgoing.payload, rounding))
         if self._is_paced:  # the frame itself is sent only at that time
-            self._announce_clock(round_, self._radio.air_s)
+            self._announce_clock(round_, self._radio.meter.air_s)
         xhat = decoded_copy(x, outgoing.payload, self._layout)
-        return Encoded(dict.fromkeys(self._radio.row.shares, outgoing), xhat)
+        return Encoded(dict.fromkeys(self._radio.links.row.shares, outgoing), xhat)
 
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
         """Send the frame to every neighbour, before waiting for any of theirs."""
@@ -122,7 +122,7 @@ class AsyncExchange[InboxT: AsyncInbox]:
         if self._settled:
             return True
         async_inbox = self._peers.inbox
-        self._end_air_s, self._settled = async_inbox.settle(self._sent_air_s, self._radio.until_air_s)
+        self._end_air_s, self._settled = async_inbox.settle(self._sent_air_s, self._radio.meter.until_air_s)
         self._announce_clock(async_inbox.round + 1, self._end_air_s)
         if not self._settled:
             return False
@@ -157,7 +157,7 @@ class AsyncExchange[InboxT: AsyncInbox]:
 
     def _add(self, device: int) -> None:
         """Add the usable packets of a neighbour's newest frame, or record why there is none."""
-        counters, async_inbox = self._radio.counters(device), self._peers.inbox
+        counters, async_inbox = self._radio.counters.links[device], self._peers.inbox
         copy = self._copies.get(device)
         if copy is None or copy.round < async_inbox.round - self._staleness_rounds:
             self._copies.pop(device, None)

@@ -20,7 +20,7 @@ from node.radio.buckets import ReceivedAttempt
 from node.radio.link_layer import select_packets
 from node.radio.packets import decode_packets, finite
 from node.radio.phy import FrameFormat, Phy, Transmission, Transmitted
-from node.radio.radio import RadioState
+from node.radio.radio import DeviceRadio
 from node.radio.receptions import Receptions
 from node.transport.payloads import SendBuffer
 from protocol.link.arq import Receiving, Sending
@@ -33,12 +33,12 @@ from protocol.wire.frame import Kind
 class AsyncLink:
     """The links of one device whose neighbours may be in other rounds."""
 
-    def __init__(self, peers: Peers[Inbox], radio: RadioState, layout: Layout) -> None:
+    def __init__(self, peers: Peers[Inbox], radio: DeviceRadio, layout: Layout) -> None:
         self._peers = peers
         self._radio = radio
         self._phy = Phy(peers, radio)
         self._frame_format = FrameFormat(0, layout)
-        self.grid = radio.grid
+        self.grid = radio.links.grid
         """Slots of all possible links."""
         self._max_attempts = radio.config.attempts
         self._receptions_at: dict[int, Receptions] = {}
@@ -57,19 +57,19 @@ class AsyncLink:
         for group in [receivers] if together and receivers else [(device,) for device in receivers]:
             turn = self._turn(self.grid.turns, group[0])
             first = Transmission(self._frame_format, outgoing[group[0]], group, turn)
-            ready_air_s = free_air_s.get(turn, radio.air_s)
+            ready_air_s = free_air_s.get(turn, radio.meter.air_s)
             sent = self._phy.transmit(first, ready_air_s)
             for device in sent.reached:
-                radio.counters(device).packets_sent += self._frame_format.layout.num_packets
+                radio.counters.links[device].packets_sent += self._frame_format.layout.num_packets
                 arrivals_air_s[device] = sent.end_air_s
             end_air_s = self._repeat(first, sent, arrivals_air_s) if self._max_attempts > 1 else 0.0
             free_air_s[turn] = max(ready_air_s, sent.end_air_s, end_air_s)
-        return max(free_air_s.values(), default=radio.air_s), arrivals_air_s
+        return max(free_air_s.values(), default=radio.meter.air_s), arrivals_air_s
 
     def receive(self, frame: WholeFrame, like: torch.Tensor, watch: Stopwatch) -> tuple[torch.Tensor, Mask]:
         """Apply the channel to a frame; return its values, where `like` is, and the packets to mix."""
         device, layout, access = frame.header.sender, self._frame_format.layout, self.grid.access
-        turn, counters = self._turn(self.grid.turns_there, device), self._radio.counters(device)
+        turn, counters = self._turn(self.grid.turns_there, device), self._radio.counters.links[device]
         receiving = Receiving(layout.num_packets, max_attempts=self._max_attempts)
         for attempt in (ReceivedAttempt.of(one, self._frame_format) for one in frame.attempts):
             arrival_air_s, reception = self._phy.receive(attempt.header, attempt.frame_format, turn=turn)
@@ -79,7 +79,7 @@ class AsyncLink:
             counters.bit_errors += reception.bit_errors
             if self._max_attempts > 1:
                 start_air_s = access.ack_start_s(arrival_air_s, self.grid.slot, self.grid.turns[device])
-                self._radio.ledger.transmit((device,), access.ack_turn_s, start_air_s=start_air_s)
+                self._radio.meter.ledger.transmit((device,), access.ack_turn_s, start_air_s=start_air_s)
         watch.lap("air")
         x = decode_packets(frame.attempts[0].payload, layout, like=like)  # errors only erase packets
         usable = receiving.intact & finite(x, layout)
@@ -105,7 +105,7 @@ class AsyncLink:
                 slot, turn = self.grid.slots[device], self.grid.turns_there[device]
                 ack_air_s = access.ack_start_s(sent.end_air_s, slot, turn) + access.ack_turn_s
                 sending.record_ack(device, receiving.intact, final=receiving.complete, air_s=ack_air_s)
-                self._radio.ledger.receive(device, access.ack_turn_s)
+                self._radio.meter.ledger.receive(device, access.ack_turn_s)
                 arrivals_air_s[device], end_air_s = sent.end_air_s, max(end_air_s, ack_air_s)
             retransmission = next(iter(sending.retransmissions()), None)
             if retransmission is None:
@@ -115,7 +115,7 @@ class AsyncLink:
             sent = self._phy.transmit(transmission, retransmission.ready_air_s)
             for device in retransmission.receivers:
                 if device in sent.reached:
-                    self._radio.counters(device).packets_resent += len(packets)
+                    self._radio.counters.links[device].packets_resent += len(packets)
                 else:
                     sending.cancel_retransmission(device)
         for device in receivers:
@@ -126,7 +126,7 @@ class AsyncLink:
         """Return which packets of a transmission reach a receiver, exactly as that will find."""
         radio, me = self._radio, self._peers.device
         if device not in self._receptions_at:
-            link = copy(radio.links[device])
+            link = copy(radio.link_channels[device])
             link.delivery = self._peers.neighbours[device].delivery_there
             self._receptions_at[device] = Receptions(
                 {me: link}, radio.tables, seed=radio.seed, receiver=device, num_rounds=radio.num_rounds
