@@ -27,6 +27,7 @@ from coordinator.schedule.epochs import Epochs, Reports
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from node.learning.training import Trained
 from node.radio.radio import DeviceRadio
+from node.rounds.create import plan_terms
 from node.rounds.planner import Planner
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
@@ -166,7 +167,7 @@ def decision_s(experiment: Experiment) -> float:
         ),
     )
     radio = DeviceRadio(experiment, start, frame_layout(experiment, NUM_VALUES), 0)
-    planner = Planner(experiment, radio, start.cost_estimate)
+    planner = Planner(plan_terms(experiment, 0, radio.hardware), radio, start.cost_estimate)
     spent_s = []
     for round_ in range(ROUNDS):
         radio.begin_round()

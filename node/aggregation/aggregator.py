@@ -45,6 +45,8 @@ class Aggregator(Stateful, Protocol):
     """On a server with `data.clients`: the factor by which each device scales its update of this round."""
     start: torch.Tensor | None = None
     """The exchanged values before this round's local steps, while it keeps a copy of them."""
+    takes_any_update: bool = False
+    """Whether each update with local steps counts, even one that is not finite, which is then an error."""
 
     @property
     def max_energy_j(self) -> float:

@@ -199,8 +199,9 @@ class Corrector:
         self._correction = create()
         self._scale = scale
         self._in_pieces = False
+        self._before: torch.Tensor | None = None
         self.start: torch.Tensor | None = None
-        """The result of `copy_start`, if the correction only reads it; all rounds use the same memory."""
+        """The copy of `copy_start`, if the correction only reads it; all rounds use the same memory."""
 
     @property
     def correction(self) -> Correction | None:
@@ -239,18 +240,25 @@ class Corrector:
         """The vector to add to every gradient of this round."""
         return None if self._correction is None else self._correction.bias
 
-    def copy_start(self, x: torch.Tensor) -> torch.Tensor:
-        """Return a copy of x before the local steps if the correction reads it, else x itself."""
+    def copy_start(self, x: torch.Tensor) -> None:
+        """Keep x before the local steps; it is copied only if the correction reads it."""
         if not (self._correction and self._correction.needs_start):
-            return x
-        if not self._correction._works_in_u:
-            return x.clone()
-        self.start = x.clone() if self.start is None else self.start.copy_(x)
-        return self.start
+            self._before = x
+        elif not self._correction._works_in_u:
+            self._before = x.clone()
+        else:
+            self._before = self.start = x.clone() if self.start is None else self.start.copy_(x)
 
     def copy(self, x: torch.Tensor) -> torch.Tensor:
         """Return a copy of x if it is needed, else x itself."""
         return x if self._correction is None or self._in_pieces or self._correction._works_in_u else x.clone()
+
+    def end_round_(self, u: torch.Tensor, y: torch.Tensor, *, corrects: bool) -> None:
+        """Call `correct_` with the model of `copy_start`, and free that copy before the next training."""
+        assert self._before is not None
+        if corrects and self._correction is not None:
+            self.correct_(u, self._before[: len(u)], y)
+        self._before = None
 
     def correct_(self, u: torch.Tensor, x: torch.Tensor, y: torch.Tensor) -> None:
         """Correct the mixed parameters u in place; x, y: parameters before and after the local steps."""

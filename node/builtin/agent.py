@@ -32,6 +32,7 @@ class Agent:
             conclude: Is called with the number of rounds after the last one, while the neighbours are there.
         """
         averager = self.averager
+        overlap_steps = self.experiment.overlap_steps
         first_round = self.records.rounds_done
         averager.heartbeats.begin(first_round)
         if self.experiment.is_evaluation:
@@ -50,8 +51,9 @@ class Agent:
                 averager.undo_local_steps_()
                 raise
             with self.exchanging():
-                if self.experiment.overlap_steps:
-                    outcome = end_round_overlapped(averager, self.training.trainer, round_, learned)
+                if overlap_steps:
+                    trainer = self.training.trainer
+                    outcome = end_round_overlapped(averager, trainer, round_, learned, overlap_steps)
                 else:
                     outcome = averager.end_round(round_, learned)  # send, receive, mix and correct
                 self.training.measure_drift(round_)

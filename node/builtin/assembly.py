@@ -47,6 +47,7 @@ from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import save_sample
 from node.records.privacy_ledger import PrivacyLedger
+from node.rounds.features.outage_watch import OutageWatch
 from node.site.privacy_limits import Allowance, check_epsilon
 from node.validation.best_round import BestRound
 from node.validation.personal import PersonalModels, remove_verdict
@@ -399,6 +400,7 @@ def _create_checkpoints(
         "best_round": final_model.best_round,
     }
     parts |= {name: part for name, part in optional.items() if part is not None}
+    outages = averager.feature(OutageWatch)
     return Checkpoints(
         welcome=participant.welcome,
         control=session.supervisor,
@@ -407,7 +409,7 @@ def _create_checkpoints(
         processor=averager.model.x.device,
         parts=parts,
         components=averager.components,
-        outage=averager.outages.outage if averager.outages and not session.coordinator else None,
+        outage=outages.outage if outages and not session.coordinator else None,
     )
 
 

@@ -9,6 +9,7 @@ from node.host.turns import pass_turn
 from node.learning.source import Share
 from node.learning.task import Task
 from node.lifecycle.stages import Participant
+from node.rounds.features.outage_watch import rounds_before_isolation
 from node.site.comparison import judge_model
 from node.site.verdict import Verdict
 from node.validation.final_rounds import AllRows, train_together_
@@ -86,7 +87,7 @@ class Conclusion:
 
     def _has_common_model(self, rounds_done: int) -> bool:
         averager = self.participant.averager
-        return averager.model.is_finite and averager.alone_after(rounds_done) is None
+        return averager.model.is_finite and rounds_before_isolation(averager.features, rounds_done) is None
 
     def _give_verdict(self) -> None:
         if self.personal is None:

@@ -57,10 +57,7 @@ class RoundRecords:
             metrics = self._evaluate(round_, is_final=True)
         self._has_final_scores = is_last
         self.rounds_done += 1  # only now, since a stop may break off the evaluation
-        faults = self.averager.faults_met
-        report = self.reporter.prepare(
-            round_, learned, outcome, faults, is_last=is_last, if_continued=if_continued
-        )
+        report = self.reporter.prepare(round_, learned, outcome, is_last=is_last, if_continued=if_continued)
         self.reporter.send(report, metrics)
 
     def score_final_model(self) -> None:
@@ -89,13 +86,14 @@ class RoundRecords:
     def _take_final_model_(self, rounds_done: int) -> bool:
         """After the last round, get the server's model if it is needed; return whether it has arrived."""
         is_needed = self.experiment.hands_out_final_model and self.duties.scores_itself
-        return is_needed and self.averager.hand_out_(rounds_done)
+        is_client = self.duties.device >= self.experiment.aggregation.num_servers
+        return is_needed and self.averager.hand_out_(rounds_done, is_client=is_client)
 
     def report_scores(self) -> None:
         """In a run that only evaluates, report the model's test scores as a round without training."""
         metrics = self._evaluate(0, is_final=True)
         unchanged = LocalUpdate(None, None, finite=True)
-        self.reporter.send(self.reporter.prepare(0, unchanged, Outcome(), (), is_last=True), metrics)
+        self.reporter.send(self.reporter.prepare(0, unchanged, Outcome(), is_last=True), metrics)
 
     @contextmanager
     def ending(self) -> Iterator[None]:

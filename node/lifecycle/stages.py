@@ -34,11 +34,14 @@ from node.host.turns import once, pause
 from node.learning.model.flat_model import FlatModel
 from node.lifecycle.connecting import Session, get_ready
 from node.lifecycle.custom_components import with_custom_components_from_disk
+from node.lifecycle.site_status import follow_rounds
 from node.peers.membership import Membership
 from node.records.outputs import Reporter, save_parameters, write_parameters
-from node.records.site_status import follow_rounds
 from node.rounds.averager import Averager
 from node.rounds.create import create_averager
+from node.rounds.features.outage_watch import OutageWatch, rounds_before_isolation
+from node.rounds.features.planned_faults import PlannedFaults
+from node.rounds.resuming import resume_rounds
 from node.site.gate import Gate
 from node.site.protections import OfferedProtections, require_local_tensors_stay
 from node.site.verdict import Verdict
@@ -93,21 +96,23 @@ class Participant:
     def create_reporter(self, *, has_own_test: bool = False) -> Reporter:
         """Return the reporter of this device's rounds."""
         parts = self.averager.model, self.averager.peers, self.averager.radio, self.averager.watch
+        faults = self.averager.feature(PlannedFaults)
         reporter = Reporter(
             self.welcome,
             self.session.supervisor,
             *parts,
+            faults_met=lambda: faults.met if faults else (),
             latest=self.metrics,
             has_own_test=has_own_test,
             has_coordinator=self.session.coordinator is not None,
         )
-        if self.averager.outages:  # only a site has them
-            follow_rounds(self.status, self.averager.outages, reporter)
+        if outages := self.averager.feature(OutageWatch):  # only a site has them
+            follow_rounds(self.status, outages, reporter)
         return reporter
 
     def resume(self) -> int:
         """Continue where the start says, after any checkpoint has been loaded; return the first round."""
-        first_round = self.averager.resume(self.start.resume) if self.start.resume else 0
+        first_round = resume_rounds(self.averager, self.start.resume) if self.start.resume else 0
         self.status.update(round=first_round, last_run=None)
         return first_round
 
@@ -147,7 +152,7 @@ class Participant:
         self.status.update(state="finishing")
         if self.session.place.is_site:
             say_waiting(self.averager.watch.totals())
-        alone_after = self.averager.alone_after(rounds)
+        alone_after = rounds_before_isolation(self.averager.features, rounds)
         if alone_after is not None and (coordinator := self.session.coordinator):  # whose run may be over
             coordinator.grace_s = min(coordinator.grace_s, welcome.experiment.runtime.liveness_wall_s)
         if has_finished and alone_after is None and self.averager.model.is_finite:

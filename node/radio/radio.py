@@ -160,11 +160,6 @@ class DeviceRadio:
     def state_dict(self) -> dict[str, Any]:
         """Return clock, energy and the memories of components; all else follows from the round."""
         state = self.meter.state_dict()
-        state["mixing_has_effect"] = self.sources.has_effect
-        if self.policy:
-            state["policy"] = self.policy.state_dict()
-        if self.meter.battery:
-            state["battery"] = self.meter.battery.state_dict()
         if self.channel and self.channel.custom:
             state["channel"] = self.channel.custom.state_dict()
         if self.transceiver_memory:
@@ -174,11 +169,6 @@ class DeviceRadio:
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint."""
         self.meter.load_state_dict(state)
-        self.sources.has_effect = state.get("mixing_has_effect", False)
-        if self.meter.battery and "battery" in state:
-            self.meter.battery.load_state_dict(state["battery"])
-        if self.policy and "policy" in state:
-            self.policy.load_state_dict(state["policy"])
         self.transceiver_memory = deepcopy(state.get("transceiver", {}))
         if self.channel and self.channel.custom and "channel" in state:
             self.channel.custom.load_state_dict(state["channel"])

@@ -1,7 +1,5 @@
 """Records whose values a device mixes in a round, and whether mixing has any effect on its model."""
 
-import torch
-
 from protocol.experiment.experiment import Experiment
 from protocol.wire.sources import EXCHANGE, OPENING, TRAINING, Source
 
@@ -15,9 +13,6 @@ class SourceLog:
     def __init__(self, experiment: Experiment, device: int) -> None:
         aggregation = experiment.aggregation
         self._device, self._num_servers = device, aggregation.num_servers
-        self.has_server = bool(self._num_servers)
-        """Whether a device discards its own update, unless a server gets it."""
-        self._is_isolated = aggregation.kind == "none" or experiment.devices == 1
         to_client = OPENING if experiment.has_decisions else DOWNLINK
         self._downlink = BACKHAUL_DOWN if device < self._num_servers else to_client
         # Gossip may follow a tree or a ring that broke in the same round.
@@ -26,7 +21,7 @@ class SourceLog:
         self._sources = set[Source]()
         self._has_received = False
         self.has_effect = False
-        """Whether mixing has ever changed the model. Checksums are needed only until it has."""
+        """Whether mixing has ever changed the model."""
 
     def add(self, sender: int, step: int) -> None:
         """Record that some values of a sender are used in a step."""
@@ -52,12 +47,6 @@ class SourceLog:
     def add_downlink(self, server: int) -> None:
         """Record that this device takes values from its server."""
         self.add(server, self._downlink)
-
-    def checksum(self, x: torch.Tensor) -> int:
-        """Return a checksum of float32 parameters, or 0 once `has_effect` is settled; it copies nothing."""
-        if self.has_effect or self._is_isolated:
-            return 0
-        return int(x.detach().view(torch.int32).sum(dtype=torch.int32))
 
     def observe(self, *, has_changed: bool) -> None:
         """Record whether an exchange has changed the model; a method may apply earlier messages late."""

@@ -61,6 +61,11 @@ class LocalUpdate(NamedTuple):
     client: int | None = None
     """The one of `data.clients` for which the device has stood in."""
 
+    @property
+    def has_steps(self) -> bool:
+        """Whether the device has taken any local step."""
+        return bool(self.trained and self.trained.local_steps)
+
 
 class PendingReport(NamedTuple):
     """The report of a round, before its metrics are known."""
@@ -85,6 +90,7 @@ class Reporter:
         radio: DeviceRadio,
         watch: Stopwatch,
         *,
+        faults_met: Callable[[], tuple[int, ...]] = tuple,
         latest: dict[str, float] | None = None,
         has_own_test: bool = False,
         has_coordinator: bool = False,
@@ -98,6 +104,7 @@ class Reporter:
         self._peers = peers
         self._radio = radio
         self._watch = watch
+        self._faults_met = faults_met
         self._has_own_test = has_own_test
         self._has_left_out_metrics = False
         self.on_report: Callable[[Report], None] | None = None
@@ -108,7 +115,6 @@ class Reporter:
         round_: int,
         learned: LocalUpdate,
         outcome: Outcome,
-        faults: tuple[int, ...],
         *,
         is_last: bool,
         if_continued: dict[str, float] | None = None,
@@ -122,7 +128,7 @@ class Reporter:
         finite = learned.finite and (not is_last or self._model.is_finite)
         bytes_sent, traffic, dropped = peers.bytes_sent(), peers.traffic(), peers.dropped()
         tally, stages = self._radio.tally(), self._watch.stages()
-        evaluation_wall_s = self._watch.evaluation_wall_s
+        evaluation_wall_s, faults = self._watch.evaluation_wall_s, self._faults_met()
         choice, policy_values = self._radio.choice, self._radio.policy.logged if self._radio.policy else {}
         sent_sizes = self._radio.counters.sent_sizes
         battery = self._radio.meter.battery

@@ -29,9 +29,10 @@ from protocol.host.progress import on_progress
 from protocol.host.threads import start_thread
 
 
-def end_round_overlapped(averager: Averager, trainer: Trainer, round_: int, learned: LocalUpdate) -> Outcome:
+def end_round_overlapped(
+    averager: Averager, trainer: Trainer, round_: int, learned: LocalUpdate, overlap_steps: int
+) -> Outcome:
     """Call `averager.end_round`, while the built-in trainer takes the first steps of the next round."""
-    overlap_steps = averager.collective.experiment.overlap_steps
     head_start = trainer.head_start
     assert head_start is not None
     head_start.trained = None  # a device that catches up drops its steps

@@ -5,18 +5,14 @@ over the devices that train before they scale their updates. No budget is ever e
 if the budgets cover the worst case of its exchange, and local steps use the rest.
 """
 
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 from math import isfinite
 from typing import Any, NamedTuple
 
 from node.learning.training import Trained
 from node.radio.radio import DeviceRadio
-from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import is_sampled
-from protocol.experiment.sized import reserve_note
 from protocol.link.budgets.step_rule import RunningMean, StepRule
-from protocol.radio.hardware import fleet
 from protocol.theory.caps import Budget
 from protocol.theory.constants import MAX_LOCAL_STEPS
 from protocol.theory.fitted import RoundFit
@@ -35,19 +31,45 @@ class LocalWork(NamedTuple):
     """The planned steps that it leaves out. The learning-rate schedule advances by these too."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class PlanTerms:
+    """The settings by which one device plans its rounds."""
+
+    num_rounds: int
+    create_rule: Callable[..., StepRule]
+    """Takes the arguments of `StepRule` that follow the hardware."""
+    is_sampled: Callable[[int], bool]
+    """Returns whether client sampling lets the device train in a round."""
+    has_server: bool
+    has_step_policy: bool
+    announces_steps: bool
+    """Whether frames say how many local steps their sender takes next."""
+    is_fitted: bool
+    """Whether the devices fit their steps and rounds to measurements (`training.step_rule`)."""
+    averages_plain_steps: bool
+    """Whether updates move by the arithmetic mean of the local steps, instead of the harmonic one."""
+    has_latest_deadline: bool
+    """Whether devices fit their steps to deadlines, and no other one has a longer time budget."""
+    has_fixed_frequency: bool
+    resumes_steps: bool
+    """Whether a resumed run keeps the number of local steps of its checkpoint."""
+    reserve_note: str
+    """The words that follow the cost of an exchange in a message."""
+
+
 class Planner:
     """Plans the next round of one device, and measures what exchanges cost it."""
 
-    def __init__(self, experiment: Experiment, radio: DeviceRadio, cost_estimate: CostEstimate) -> None:
-        self._experiment = experiment
+    def __init__(self, terms: PlanTerms, radio: DeviceRadio, cost_estimate: CostEstimate) -> None:
+        self._terms = terms
         self._radio = radio
-        self._policy = radio.policy if experiment.has_step_policy else None
+        self._policy = radio.policy if terms.has_step_policy else None
         if self._policy:  # the estimate is for the most steps that it may choose, which may be far too many
             exchange_j = cost_estimate.exchange_j - radio.hardware.idle_power_w * cost_estimate.waiting_air_s
             unknown = {"exchange_j": exchange_j, "waiting_air_s": 0.0, "mean_local_steps": 0.0}
             cost_estimate = cost_estimate.model_copy(update=unknown)
         self._exchange_j = RunningMean(cost_estimate.exchange_j)
-        self._announces_steps = experiment.announces_steps
+        self._announces_steps = terms.announces_steps
         # Unless frames say when devices were ready, waiting counts as part of the exchange.
         waiting_air_s = cost_estimate.waiting_air_s if self._announces_steps else 0.0
         self._waiting_air_s = RunningMean(waiting_air_s)
@@ -55,15 +77,9 @@ class Planner:
             cost_estimate.exchange_air_s + cost_estimate.waiting_air_s - waiting_air_s
         )
         self._wanted = cost_estimate.local_steps
-        ends_last = bool(self._policy or experiment.training.is_fitted) and all(
-            other.budget_air_s <= radio.hardware.budget_air_s for other in fleet(experiment)
-        )
-        self._rule = StepRule(
-            experiment, radio.hardware, *self._means, shares_deadline=bool(self._policy) and ends_last
-        )
-        self._fit = None
-        if experiment.training.is_fitted:
-            self._fit = RoundFit(cost_estimate.step_table, experiment.rounds)
+        ends_last = terms.has_latest_deadline
+        self._rule = terms.create_rule(*self._means, shares_deadline=bool(self._policy) and ends_last)
+        self._fit = RoundFit(cost_estimate.step_table, terms.num_rounds) if terms.is_fitted else None
         self._others_fit_in = bool(self._fit) and ends_last
         """Whether stragglers shorten their steps to this device's deadline, so that it need not leave."""
         self._slowdown: float | None = None
@@ -71,7 +87,6 @@ class Planner:
         self.measures = False
         """Whether the device measures its loss at the start of this round, for `record_slowdown`."""
         self._has_budget = isfinite(min(radio.hardware.budget_j, radio.hardware.budget_air_s))
-        self._has_server = experiment.aggregation.kind == "server"
         self._loss: float | None = None
         self._began = (0.0, 0.0)
         self._spare = radio.hardware.budget
@@ -79,10 +94,12 @@ class Planner:
         self._num, self._mean = cost_estimate.local_steps, cost_estimate.mean_local_steps
         self.leave_reason = ""
         """Why the current round is this device's last one before the end of the run; empty if it is not."""
+        self.server_has_left = False
+        """For a client: whether the latest round is known to be its server's last one, or a later one."""
 
     def is_last(self, round_: int) -> bool:
         """Return whether the current round is this device's last one."""
-        return bool(self.leave_reason) or round_ == self._experiment.rounds - 1
+        return bool(self.leave_reason) or round_ == self._terms.num_rounds - 1
 
     def state_dict(self) -> dict[str, Any]:
         """Return what has been measured and decided for later rounds."""
@@ -98,8 +115,7 @@ class Planner:
         for mean, values in zip(self._means, state["means"], strict=True):
             vars(mean).update(values)
         wanted, self._num, self._mean, self._loss = state["decided"]
-        # Epochs follow the samples, which may have changed, and a script may resume with other local steps.
-        if not (self._experiment.training.local_epochs or self._experiment.has_script):
+        if self._terms.resumes_steps:
             self._wanted = wanted
         self.leave_reason = state["leave_reason"]
         if self._fit:
@@ -149,11 +165,9 @@ class Planner:
         self._num, self.measures = min(covered, self._wanted), covered > self._wanted
         return not self.leave_reason
 
-    def assign_work(self, device: int, round_: int, *, sits_out: bool) -> LocalWork:
+    def assign_work(self, round_: int, *, sits_out: bool) -> LocalWork:
         """Decide whether the device trains in a round that has begun, and for how many steps."""
-        rests = (
-            sits_out or not self._radio.links.row.is_awake or not is_sampled(self._experiment, device, round_)
-        )
+        rests = sits_out or not self._radio.links.row.is_awake or not self._terms.is_sampled(round_)
         num_steps = 0 if rests else self.num_local_steps
         return LocalWork(rests, num_steps, self._num - num_steps)
 
@@ -166,7 +180,7 @@ class Planner:
         choice = self._radio.choice
         if choice and choice.cpu_hz and choice.cpu_hz < self._radio.hardware.cpu_hz:
             return max(choice.cpu_hz, self._rule.lowest_hz(self._spare, self.num_local_steps))
-        if self._experiment.device.frequency == "fixed":
+        if self._terms.has_fixed_frequency:
             return None
         return self._rule.cpu_hz(round_, self._left(), self.num_local_steps)
 
@@ -214,19 +228,20 @@ class Planner:
 
         If a new schedule is due after this round, they must cover all rounds of its epoch.
         """
-        if self._rule.num_rounds <= round_ + 1 < self._experiment.rounds:
+        if self._rule.num_rounds <= round_ + 1 < self._terms.num_rounds:
             self.leave_reason = f"its budget is spent after the {round_ + 1} rounds that the devices chose"
-        elif self._has_budget and round_ + 1 < self._experiment.rounds:
+        elif self._has_budget and round_ + 1 < self._terms.num_rounds:
             number = self._rule.num_exchanges_to_enter(round_ + 1)
             short = self._why_short(number, exchange_max_energy_j)
             self.leave_reason = short and f"before its last exchange, {short}"
-            if self._has_server and self.relays:  # a star has nothing to relay
+            if self._terms.has_server and self.relays:  # a star has nothing to relay
                 self.leave_reason = self.leave_reason or "its budget does not cover its local steps"
         return not self.leave_reason
 
     def end_server_round(self, round_: int, exchange_max_energy_j: float, *, server_has_left: bool) -> None:
         """Make this round the last one if the next cannot begin, so that the last model is evaluated."""
-        if self._has_budget and self._has_server and round_ + 1 < self._experiment.rounds:
+        self.server_has_left = server_has_left
+        if self._has_budget and self._terms.has_server and round_ + 1 < self._terms.num_rounds:
             why = "the server has left" if server_has_left else ""
             self.leave_reason = self.leave_reason or why or self._why_short(1, exchange_max_energy_j)
 
@@ -256,7 +271,7 @@ class Planner:
         waits = limit == "seconds" and not (self._others_fit_in or self._rule.shares_deadline)
         return (
             f"{rest:.3g} {unit} of its {total:g} {unit} are left, and {exchanges} may take {cost:.3g} {unit}"
-            + reserve_note(self._experiment)
+            + self._terms.reserve_note
             + ", including any wait for slower devices" * waits
         )
 
@@ -287,7 +302,7 @@ class Planner:
 
     def _inverted(self, number: float) -> float:
         """Convert steps to what frames average, or back. Plain updates move by the arithmetic mean."""
-        return number if self._experiment.training.is_fitted_plain else 1 / number
+        return number if self._terms.averages_plain_steps else 1 / number
 
     def _left(self) -> Budget:
         return self._radio.hardware.budget.minus(self._radio.meter.spent_j, self._radio.meter.air_s)

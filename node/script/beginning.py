@@ -7,6 +7,7 @@ from torch import nn
 
 from node.host.pieces import in_pieces
 from node.rounds.averager import Averager
+from node.rounds.features.secure_model import SecureModel
 from node.script.checks.agreement import Agreement, StartRecord
 from node.script.model import ScriptModel
 from node.script.shard_record import shard_record
@@ -39,7 +40,7 @@ class Beginning:
         model.gather_(trained=False)
         model.gather_frozen_()
         frozen = [one for one in model.frozen.tensors().values() if isinstance(one, nn.Parameter)]
-        if not self._averager.secure:  # the weights may be the site's own
+        if not self._averager.feature(SecureModel):  # the weights may be the site's own
             self._loaded = _sketch([model.parameters, *(one for one in frozen if one.is_floating_point())])
         # The first batch has changed the running statistics already, and the start must be a common one.
         statistics = model.x[len(model.parameters) :]

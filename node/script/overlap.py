@@ -145,7 +145,7 @@ class OverlappedRounds(ScriptRounds):
             self.rounds_done = exchange.round
             self._guess = None
             raise
-        self._reports.prepare(exchange.round, exchange.learned, outcome, self._averager.faults_met)
+        self._reports.prepare(exchange.round, exchange.learned, outcome)
         try:
             with self._heartbeat_thread, self._heartbeats, plain_torch():
                 self._steps.set_work(self._open_round())

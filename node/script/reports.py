@@ -32,11 +32,9 @@ class DelayedReports:
         self._recent = deque[tuple[float, State]](maxlen=0)
         """Sent reports with their times, which a resume sends again."""
 
-    def prepare(
-        self, round_: int, learned: LocalUpdate, outcome: Outcome, faults: tuple[int, ...]
-    ) -> PendingReport:
+    def prepare(self, round_: int, learned: LocalUpdate, outcome: Outcome) -> PendingReport:
         """Begin the report of a round that has just ended."""
-        self.pending = self._reporter.prepare(round_, learned, outcome, faults, is_last=False)
+        self.pending = self._reporter.prepare(round_, learned, outcome, is_last=False)
         return self.pending
 
     def add_call(self, *, has_new_model: bool) -> None:

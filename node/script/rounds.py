@@ -673,7 +673,7 @@ class ScriptRounds:
 
     def _record(self, learned: LocalUpdate, outcome: Outcome) -> None:
         """Count the round, prepare its report, and check its result."""
-        pending = self._reports.prepare(self.rounds_done, learned, outcome, self._averager.faults_met)
+        pending = self._reports.prepare(self.rounds_done, learned, outcome)
         self.rounds_done += 1
         self._has_rested = not (learned.trained or self.trains)
         self._ranks.add_round(self.rounds_done, pending)

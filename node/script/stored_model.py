@@ -15,6 +15,8 @@ from node.host.checkpoint import DamagedCheckpoint, State, read_checkpoint, writ
 from node.host.processor import CPU
 from node.radio.packets import is_finite
 from node.rounds.averager import Averager
+from node.rounds.features.outage_watch import is_cut_off
+from node.rounds.features.secure_model import SecureModel
 from node.script.epochs.stored import EpochFiles, StoredEpochs
 from node.script.model import ScriptModel
 from node.script.restart_watch import RestartWatch
@@ -153,7 +155,11 @@ class StoredModel:
         if first and first.stored and not has_returned:
             averager.radio.meter.catch_up(first.stored.air_s, 0.0)
             # Devices that gossip have models of their own, which together know more than any one.
-            has_own = aggregation.kind == "gossip" and aggregation.method == "mixing" and not averager.secure
+            has_own = (
+                aggregation.kind == "gossip"
+                and aggregation.method == "mixing"
+                and not averager.feature(SecureModel)
+            )
             if found and has_own and found["rounds"] == first.stored.rounds:
                 self._model.restore_(found["x"], {})
             self.has_own_checkpoints |= first.stored.has_own_checkpoints
@@ -175,10 +181,10 @@ class StoredModel:
 
         A site also stores it once when it has lost all neighbours, and begins to train alone.
         """
-        is_cut_off = averager.is_cut_off
-        self._has_stored_alone &= is_cut_off
+        is_alone = is_cut_off(averager.features)
+        self._has_stored_alone &= is_alone
         every = averager.control.checkpoint_every
-        is_due = is_cut_off or (every and not rounds % every)
+        is_due = is_alone or (every and not rounds % every)
         if is_due and self.save(averager, rounds, self._model.x):
             averager.watch.lap("checkpoint")
 
@@ -199,7 +205,7 @@ class StoredModel:
         x = self._model.x
         peer = state["peer"]
         copies = [name for name in ("x", "start") if peer[name] is not None and torch.equal(peer[name], x)]
-        if not averager.secure:  # it stores another model
+        if not averager.feature(SecureModel):  # it stores another model
             state = state | {"peer": peer | dict.fromkeys(copies), "copies": copies}
         if self._write(averager, rounds, x, self.epochs.files.of(epoch), state):
             self.epochs.numbers.append(epoch)
@@ -238,10 +244,10 @@ class StoredModel:
     ) -> bool:
         # Without exchanges, a site's rounds are shorter. Its model would soon have the most rounds, and at a
         # resume replace what the others have learned together.
-        if self._has_stored_alone and averager.is_cut_off:
+        if self._has_stored_alone and is_cut_off(averager.features):
             return False
-        if averager.secure:  # any other may show what this site has learned alone
-            x = averager.secure.sums.common
+        if secure := averager.feature(SecureModel):  # any other may show what this site has learned alone
+            x = secure.aggregator.sums.common
         if file is None or not is_finite(x):
             return False
         state = {
@@ -260,7 +266,7 @@ class StoredModel:
         if not try_to_write(file, state | further):
             return False
         self._rounds = rounds
-        self._has_stored_alone = averager.is_cut_off
+        self._has_stored_alone = is_cut_off(averager.features)
         return True
 
 

@@ -6,6 +6,7 @@ from random import Random
 
 from coordinator.results.log.event_log import has_log, read_events
 from coordinator.results.sites.log_format import PROCESS_FILES
+from node.rounds.features.outage_watch import is_cut_off
 from protocol.stored.site import SITE_LOG
 from tests.simulation.invariants import applied, finishers
 from tests.simulation.plan import COORDINATOR, Fault, Plan, merged
@@ -105,7 +106,11 @@ def runs_continue_from_the_newest_model(fleet):
             ]
             if fleet.plan.has_scripts:
                 rounds = [r for r in rounds if not one.rounds[r].began_alone]
-                if one.process.exit_code > 0 and one.process in fleet.struck and not one.averager.is_cut_off:
+                if (
+                    one.process.exit_code > 0
+                    and one.process in fleet.struck
+                    and not is_cut_off(one.averager.features)
+                ):
                     rounds.append(max(one.rounds))  # at SIGTERM; that round's exchange may not have counted
             stored[one.device] = max([stored[one.device], *rounds])
         if fleet.experiment.aggregation.kind == "server" and fleet.plan.has_scripts:

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from coordinator.results.sites.merge import merged_run
+from node.rounds.features.outage_watch import OutageWatch
 from protocol.errors import EXIT_ALONE, EXIT_BAD_INPUT, EXIT_FAILED
 from protocol.host.storage.run_files import checkpoint_file, parameters_file
 from tests.simulation.invariants import finishers, holds
@@ -137,7 +138,7 @@ def test_a_restart_does_not_turn_a_lonely_end_into_a_success():
     plan = Plan("standalone", (Fault("pause", 1, 1, lasts_s=6),), {"rounds": 8}, step_s=0.05)
     with simulate(plan) as fleet:
         assert exit_codes(fleet)[1] == [EXIT_ALONE, EXIT_BAD_INPUT]
-        assert not finishers(fleet)[1].averager.outages.outage.has_given_up
+        assert not finishers(fleet)[1].averager.feature(OutageWatch).outage.has_given_up
         assert not checkpoint_file(fleet.site_folder(1), 1, 8).exists()
 
 

@@ -13,6 +13,7 @@ from node.aggregation.collective.calls import Collective, Meeting
 from node.learning.step_timer import StepTimer
 from node.rounds.averager import Averager
 from node.rounds.create import create_averager
+from node.rounds.features.outage_watch import is_cut_off
 from tests.simulation.kernel import Process, running
 
 HEARTBEAT_S = 0.25
@@ -129,7 +130,7 @@ class Truth:
             if not averager.timer:
                 self._work(averager)
         trained = values.copy()
-        began_alone = averager.is_cut_off
+        began_alone = is_cut_off(averager.features)
         outcome = _end_round(averager, round_, learned)
         life.model, newest = values.copy(), self.newest(values)
         life.has_finished = round_ + 1 == self._num_rounds

@@ -48,15 +48,15 @@ def who_is_held(device, round_):
 
 def install():
     """Make the devices that are forked from this process obey holds."""
-    from node.host.faults import PlannedFaults
+    from node.rounds.averager import Averager
 
-    meet = PlannedFaults.meet
+    follow_news = Averager._follow_news
 
-    def meet_when_released(faults, round_):
-        while who := who_is_held(faults.device, round_):
+    def follow_news_until_released(averager, round_):
+        follow_news(averager, round_)
+        while who := who_is_held(averager.peers.device, round_):
             if who == "one":
                 report_progress()
-            faults.wait(LOOK_WALL_S)
-        return meet(faults, round_)
+            averager.membership.wait(LOOK_WALL_S)
 
-    PlannedFaults.meet = meet_when_released
+    Averager._follow_news = follow_news_until_released

@@ -3,7 +3,7 @@
 import json
 import shutil
 
-from node.host.faults import PlannedFaults
+from node.rounds.features.reach_check import ReachCheck
 from protocol.experiment.files.toml_file import load
 from tests.simulation.coordinated import Local
 from tests.simulation.invariants import no_process_crashes
@@ -12,7 +12,7 @@ from tests.simulation.plan import Fault, Plan
 from tests.support.runs import WholeRun
 
 STEP_S = 0.5
-_meet = PlannedFaults.meet
+_before_round = ReachCheck.before_round
 
 
 def during(round_, kind, target, **options):
@@ -43,9 +43,9 @@ class Untraced(Local):
         super().__init__(plan)
         for name in self.truth.substitutes:
             del self.substitutes[name]
-        self.substitutes[PlannedFaults, "meet"] = self._begin_round
+        self.substitutes[ReachCheck, "before_round"] = self._begin_round
 
-    def _begin_round(self, faults, round_):
+    def _begin_round(self, feature, round_):
         self._on_round(round_)
         running.thread.compute(STEP_S)
-        return _meet(faults, round_)
+        _before_round(feature, round_)

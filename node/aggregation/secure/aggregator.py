@@ -40,6 +40,8 @@ class SumTerms:
 class SecureAggregator(Aggregator):
     """Averages by secure sums, and keeps the common model apart from the device's own."""
 
+    takes_any_update = True
+
     def __init__(
         self,
         experiment: Experiment,

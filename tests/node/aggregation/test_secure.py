@@ -154,7 +154,7 @@ def test_weights_that_one_script_loads_reach_no_other(monkeypatch):
     end = Averager.end
 
     def donate(averager, *arguments, **options):
-        donated.append(averager._donated_model().read(0).tobytes())
+        averager.membership.send_parameters = lambda whole, *_: donated.append(whole().read(0).tobytes())
         end(averager, *arguments, **options)
 
     def load(_peer, model, device):

@@ -12,6 +12,7 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.slowdown import SlowdownMeter
 from node.learning.task import Task
 from node.learning.training import Trainer
+from node.rounds.create import plan_terms
 from node.rounds.planner import Planner
 from protocol.experiment.sections.learning import Training
 from protocol.radio.hardware import fleet
@@ -117,7 +118,10 @@ def test_earlier_waits_make_no_device_leave_if_stragglers_share_its_deadline(oth
     experiment = fitted(budget={"seconds": [1.0, *[others_s] * 3]}, aggregation={"epoch_rounds": 1})
     radio = SimpleNamespace(hardware=fleet(experiment)[0], meter=SimpleNamespace(spent_j=0.0, air_s=0.5))
     estimate = make_cost_estimate(exchange_j=0, exchange_air_s=0.1, waiting_air_s=0.3, step_table=((9, 5.0),))
-    assert Planner(experiment, radio, estimate).can_continue_after(0, 0.0) == stays
+    assert (
+        Planner(plan_terms(experiment, 0, radio.hardware), radio, estimate).can_continue_after(0, 0.0)
+        == stays
+    )
 
 
 def test_non_iid_data_get_more_rounds():

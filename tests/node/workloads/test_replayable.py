@@ -20,11 +20,11 @@ def own(*_):
 
 
 class Layer(nn.Linear):
-    pass
+    """A layer of a user."""
 
 
 class Weight(nn.Parameter):
-    pass
+    """A parameter class of a user."""
 
 
 CHANGES = {

@@ -1,17 +1,21 @@
 """Lets a site that has lost all neighbours wait for them."""
 # See docs/decisions/sites.md#outages
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from time import monotonic
 
 from node.control.control import SLICE_WALL_S
 from node.control.supervisor import Supervisor
+from node.host.stopwatch import Stopwatch
 from node.peers.frame_filter import FrameStatus
 from node.peers.inbox import Inbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.peers.outage import Outage
+from node.radio.radio import DeviceRadio
+from node.rounds.features.feature import RoundFeature
+from protocol.experiment.sections.runtime import Runtime
 from protocol.host.notes import say
 from protocol.host.running_clock import RunningClock
 
@@ -19,14 +23,22 @@ QUIET_WALL_S = 1.0
 """A shorter wait is not announced; one is usual after a neighbour has restarted or finished."""
 
 
-@dataclass
-class OutageWatch:
+@dataclass(kw_only=True)
+class OutageWatch(RoundFeature):
     """Connects an `Outage` to the neighbours, the supervisor and a clock."""
 
     outage: Outage
     peers: Peers[Inbox]
     membership: Membership
     control: Supervisor
+    radio: DeviceRadio
+    watch: Stopwatch
+    donate: Callable[[int], None]
+    """Sends the parameters of a round to neighbours that have restarted."""
+    runtime: Runtime
+    is_scheduled: bool
+    """Whether the devices average along a tree or a ring."""
+    codec_has_memory: bool
     _is_announced: bool = False
 
     @property
@@ -34,28 +46,29 @@ class OutageWatch:
         """Whether the site has lost all neighbours for more than a moment."""
         return self._is_announced
 
-    def end_round(self, round_: int, missing: Mapping[int, str]) -> None:
+    def after_round(self, round_: int) -> None:
         """Note which frames of a round are missing, and why."""
+        missing = {device: link.missing for device, link in self.radio.counters.links.items()}
         # A codec with a memory also counts a frame there of which it has mixed a part.
-        dropped = () if self.outage.experiment.codec.has_memory else self.peers.inbox.dropped.keys()
+        dropped = () if self.codec_has_memory else self.peers.inbox.dropped.keys()
         discarded = [device for device, status in dropped if status is FrameStatus.RESTARTING]
         self.outage.add_round(round_, missing, self.peers.left, discarded)
         if self._is_announced and not self.outage.num_rounds:
             self._is_announced = False
             say(f"device {self.peers.device} exchanges with its neighbours again in round {round_ + 1}")
 
-    def begin_round(self, round_: int, air_s: float, donate: Callable[[], object]) -> None:
-        """During an outage, wait until a neighbour has reached this round; raises as `Control.news`.
+    def before_round(self, round_: int) -> None:
+        """During an outage, wait until a neighbour has reached this round; the wait is part of no round."""
+        self._wait_for_neighbours(round_)
+        self.watch.skip()
 
-        donate: sends the parameters to neighbours that have restarted.
-        """
-        outage, peers = self.outage, self.peers
-        if peers.has_stale_notice and outage.experiment.aggregation.is_scheduled:
+    def _wait_for_neighbours(self, round_: int) -> None:
+        outage, peers, runtime, air_s = self.outage, self.peers, self.runtime, self.radio.meter.air_s
+        if peers.has_stale_notice and self.is_scheduled:
             peers.has_stale_notice = False  # a tree or ring that lacks its sender sends it nothing
             peers.send_round_passed(round_, air_s)
         if not outage.num_rounds or outage.has_given_up:
             return
-        runtime = outage.experiment.runtime
         clock, before_s, probe_s = RunningClock(monotonic), outage.waited_s, 0.0
         while peers.newest_round < round_ and (lost := outage.lost(peers.reachable())):
             if not outage.waits_for(lost, {*peers.left, *self.control.finished}):
@@ -76,7 +89,19 @@ class OutageWatch:
                 peers.settle()
             peers.receive(SLICE_WALL_S)
             self.membership.handle_news()
-            donate()
+            self.donate(round_)
             outage.waited_s = before_s + clock()
         if probe_s:  # the earlier notices may be lost
             peers.send_round_passed(round_, air_s)
+
+
+def is_cut_off(features: Iterable[RoundFeature]) -> bool:
+    """Return whether a site trains alone, because no neighbour returned within `runtime.outage_wall_s`."""
+    return any(isinstance(one, OutageWatch) and one.outage.is_cut_off for one in features)
+
+
+def rounds_before_isolation(features: Iterable[RoundFeature], rounds_done: int) -> int | None:
+    """Return the rounds up to the last exchange of a site that has ended alone; otherwise None."""
+    return next(
+        (one.outage.alone_after(rounds_done) for one in features if isinstance(one, OutageWatch)), None
+    )

@@ -2,8 +2,8 @@
 
 from time import monotonic, time
 
-from node.peers.outage_watch import OutageWatch
 from node.records.outputs import Reporter
+from node.rounds.features.outage_watch import OutageWatch
 from protocol.host.status import StatusKeeper
 from protocol.wire.messages.from_device import Report
 
@@ -13,7 +13,7 @@ MIN_STALL_WALL_S = 60.0
 def follow_rounds(keeper: StatusKeeper, watch: OutageWatch, reporter: Reporter) -> None:
     """Keep the status of a site up to date from its first round on."""
     control, outage = watch.control, watch.outage
-    limit_s = max(MIN_STALL_WALL_S, 4 * outage.experiment.runtime.liveness_wall_s)
+    limit_s = max(MIN_STALL_WALL_S, 4 * watch.runtime.liveness_wall_s)
     num_checks, checked_s = -1, 0.0
 
     def add(report: Report) -> None:

@@ -1,13 +1,11 @@
 """Restores the common model of SparseLoCo, which has no mixing that would remove a difference."""
 
-from typing import cast
-
 from node.aggregation.collective.calls import Call, Collective
-from node.aggregation.methods.method import Method
 from node.aggregation.methods.sparse_loco import SparseLoCo
-from node.peers.inbox import Inbox, SyncInbox
+from node.host.stopwatch import Stopwatch
+from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers
-from protocol.experiment.checks.traits import EXACT_AVERAGE, final_average_advice, is_possible
+from node.rounds.features.feature import RoundFeature
 from protocol.experiment.sections.radio import Radio
 from protocol.host.notes import warn
 from protocol.wire.frame import Kind
@@ -18,27 +16,44 @@ RESYNC_CALL = -1
 MAX_INTERVAL_ROUNDS = 64
 
 
-class Resync:
+class Resync(RoundFeature):
     """Takes an exact average once all living devices can see that their models differ, or else warns.
 
     On a simulated radio lost packets cause no average, since it costs as much as a hundred rounds.
+
+    Args:
+        method: The device's method.
+        peers: Its neighbours.
+        collective: Takes the average.
+        watch: Counts the time of the average as a wait.
+        is_allowed: Whether the experiment allows an exact average.
+        advice: The end of the warning that models differ.
     """
 
-    def __init__(self, method: SparseLoCo, peers: Peers[SyncInbox], collective: Collective) -> None:
-        experiment = collective.experiment
-        self._method, self._peers, self._collective = method, peers, collective
-        self._is_allowed = experiment.aggregation.resync and is_possible(EXACT_AVERAGE, experiment)
-        self._is_ideal = experiment.radio.kind == "ideal"
+    def __init__(
+        self,
+        method: SparseLoCo,
+        peers: Peers[SyncInbox],
+        collective: Collective,
+        watch: Stopwatch,
+        *,
+        is_allowed: bool,
+        advice: str,
+    ) -> None:
+        self._method, self._peers, self._collective, self._watch = method, peers, collective, watch
+        self._is_allowed = is_allowed
+        self._is_ideal = collective.radio.config.kind == "ideal"
+        self._advice = _remedy(collective.radio.config) + advice
         self._common_epoch = peers.epoch.number
         """The last correction epoch with a common model; each death and return begins another."""
         self._interval_rounds = 1
         """It doubles while averages do not help, as when two other devices cannot reach each other."""
         self._warnings: set[str] = set()
 
-    def end_round(self, round_: int) -> None:
+    def after_mixing(self, round_: int) -> None:
         """Check the exchange of a round; raises Leave."""
         peers, differs = self._peers, self._method.models_differed
-        links = self._collective.radio.tally().counters
+        links = self._collective.radio.counters.links
         frames = [peers.inbox.get(n, Kind.PARAMETERS) for n, link in links.items() if link.missing != "dead"]
         is_complete = all(one and one.header.correction_epoch == peers.epoch.number for one in frames)
         is_complete &= not any(link.missing == "wall" for link in links.values())  # of a later bucket
@@ -53,11 +68,12 @@ class Resync:
         elif differs or any(link.packets_lost or link.missing in ("air", "wall") for link in links.values()):
             self._warn(
                 "devices missed sparse updates, so their models differ unless they are resynchronised"
-                f"{_remedy(self._collective.experiment.radio)}{final_average_advice(self._collective.experiment)}"
+                + self._advice
             )
         elif is_complete:
             self._common_epoch, self._interval_rounds = peers.epoch.number, 1
         self._collective.reducer.move_to(Position(round_ + 1))
+        self._watch.lap("wait")
 
     def _warn(self, line: str) -> None:
         if line not in self._warnings:
@@ -71,10 +87,3 @@ def _remedy(radio: Radio) -> str:
     if radio.fade.kind != "none" and not radio.coherence_packets:
         return "; retransmissions meet the same fade, so strengthen the links, or set radio.coherence_packets"
     return "; raise radio.max_attempts of radio.arq"
-
-
-def create_resync(method: Method | None, peers: Peers[Inbox], collective: Collective) -> Resync | None:
-    """Return the resynchronisation of a device, if its method needs one."""
-    if not isinstance(method, SparseLoCo):
-        return None
-    return Resync(method, cast("Peers[SyncInbox]", peers), collective)

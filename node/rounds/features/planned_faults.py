@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from math import modf
 from time import monotonic
 
+from node.rounds.features.feature import Resumption, RoundFeature
 from protocol.experiment.sections.faults import Fault
 
 _PAUSE = """
@@ -20,27 +21,31 @@ kill -CONT "$0"
 
 
 @dataclass
-class PlannedFaults:
+class PlannedFaults(RoundFeature):
     """The faults of a run, as one device meets them."""
 
     faults: Sequence[Fault]
     device: int
     wait: Callable[[float], None]
     """Waits for at most so many seconds, in which the device still obeys its coordinator."""
-    first_round: int = 0
+    met: tuple[int, ...] = ()
+    """The faults of the current round, by their index in the experiment."""
+    _first_round: int = 0
     """First round whose faults have not happened yet, in a run that was interrupted."""
 
-    def meet(self, round_: int) -> tuple[int, ...]:
-        """Carry out the faults that are planned for the start of a round; return their indices."""
-        if not self.faults:
-            return ()
+    def resume(self, resumption: Resumption) -> None:
+        """Note which faults have already happened."""
+        self._first_round = resumption.faults_from
+
+    def before_round(self, round_: int) -> None:
+        """Carry out the faults that are planned for the start of a round."""
         due = {
             k: one for k, one in enumerate(self.faults) if one.holds(round_) and self.device in one.devices
         }
-        end_s = monotonic() + strike(due.values(), is_repeated=round_ < self.first_round)
+        end_s = monotonic() + strike(due.values(), is_repeated=round_ < self._first_round)
         while (left_s := end_s - monotonic()) > 0:
             self.wait(left_s)
-        return tuple(k for k, fault in due.items() if fault.kind != "kill")
+        self.met = tuple(k for k, fault in due.items() if fault.kind != "kill")
 
 
 def strike(faults: Iterable[Fault], *, is_repeated: bool) -> float:
