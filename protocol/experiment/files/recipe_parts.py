@@ -136,6 +136,8 @@ def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[st
         yield "training.weight_decay"
     if "radio.kind" in listed and settings["radio.kind"] != "ideal":
         yield "radio.kind"
+    if settings["aggregation.kind"] == "none":  # no device has the average of models that never meet
+        yield "training.evaluate"
     # These were chosen for a built-in data set. Written by the user, they would not be listed.
     if settings["data.kind"] in IN_FILES or is_custom(settings["data.kind"]) or settings["data.label"]:
         yield from ("privacy.secret", "privacy.test_scores")

@@ -92,6 +92,15 @@ def test_default(tmp_path, monkeypatch):
     assert all(line.count("#") == 1 for line in text.splitlines() if " = " in line)
 
 
+def test_models_that_never_meet_are_not_scored_by_their_average(tmp_path):
+    init(tmp_path)
+    file = tmp_path / "experiment.toml"
+    assert load(file, ["aggregation.kind=none"]).training.evaluate == "split"
+    stages = '[[stage]]\nname = "together"\n[[stage]]\nname = "alone"\naggregation.kind = "none"\n'
+    file.write_text(file.read_text() + stages)
+    assert [one.training.evaluate for one in load_stages(file).values()] == ["mean", "split"]
+
+
 @pytest.mark.parametrize("options", [(), ("--example", "quickstart")])
 def test_each_alternative_in_a_comment_is_accepted(options, tmp_path):
     init(tmp_path, *options)
