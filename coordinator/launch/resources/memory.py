@@ -13,7 +13,7 @@ from coordinator.launch.resources.footprint import (
 )
 from coordinator.launch.resources.gpus import Gpu
 from coordinator.launch.resources.host_share import usable_cores
-from coordinator.launch.resources.placement import capacity, fits_in_workers
+from coordinator.launch.resources.placement import WORKERS_PER_GPU, capacity, expects_graphs, fits_in_workers
 from coordinator.launch.resources.workers import (
     IN_WORKERS,
     clients_remedy,
@@ -40,7 +40,7 @@ MANY_DEVICES = 20
 
 
 def why_no_processes(experiment: Experiment, sizes: Sizes | None, gpus: Sequence[Gpu] = ()) -> str:
-    """Return why a process per device does not fit on this host; empty if it does, as far as is known.
+    """Return why a process per device does not fit on this host, or is slow on its GPUs; otherwise empty.
 
     gpus: those that the run may use. They count if its devices fit on them, in processes or in workers.
     """
@@ -53,6 +53,9 @@ def why_no_processes(experiment: Experiment, sizes: Sizes | None, gpus: Sequence
     ):
         if problem := capacity(experiment, gpus, sizes, free_memory_bytes()).problem:
             return f"with a process each, {problem}"
+        has_many = experiment.devices > WORKERS_PER_GPU * len(gpus)
+        if has_many and expects_graphs(experiment, sizes) and not why_own_processes(experiment):
+            return "processes take turns on a GPU, while the devices of a worker compute side by side"
     else:
         run = footprint(experiment, sizes)
         needed_bytes = run.memory_bytes if sizes else run.shared_bytes + run.num_processes * run.forked_bytes

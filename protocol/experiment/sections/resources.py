@@ -53,8 +53,9 @@ class Resources(Section):
     devices_per_process: OrAuto[Annotated[int, Field(ge=1, le=MAX_DEVICES)]] = 1
     """Number of devices that take turns in one worker process, where they share data and frozen weights.
     Results do not change. `auto`: one worker per core, but one to four per GPU, within the free memory; on
-    clusters, 32 devices in each. If it is not set, sweeps, runs with `data.clients`, and runs whose processes
-    do not fit into the memory of the host or its GPUs choose workers."""
+    clusters, 32 devices in each. If it is not set, workers are chosen by sweeps, with `data.clients`, for
+    more than four devices per GPU with CUDA graphs, and if processes do not fit into the memory of the host
+    or its GPUs."""
 
     @property
     def requests_gpus(self) -> bool:

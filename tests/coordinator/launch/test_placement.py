@@ -16,6 +16,7 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources import gpus as gpus_module
 from coordinator.launch.resources.footprint import ACTIVATIONS, CUDA_HOST_BYTES, footprint
 from coordinator.launch.resources.gpus import MIB, Gpu, Seen, parse_gpus, query_gpus, tried, visible
+from coordinator.launch.resources.memory import why_no_processes
 from coordinator.launch.resources.placement import (
     CONTEXT_BYTES,
     GIB,
@@ -480,6 +481,15 @@ def test_each_stream_of_a_worker_keeps_activations(size, sample_bytes, cuda_grap
     assert ordinary.activations_bytes == ACTIVATIONS * sample_bytes
     assert replayed.activations_bytes == num_batches * ordinary.activations_bytes
     assert replayed.context_bytes > ordinary.context_bytes
+
+
+@pytest.mark.parametrize(
+    ("devices", "may_replay", "sample_bytes", "uses_workers"),
+    [(5, True, 1, True), (4, True, 1, False), (5, False, 1, False), (5, True, GIB, False)],
+)
+def test_devices_with_graphs_share_workers(devices, may_replay, sample_bytes, uses_workers):
+    found = surveyed(may_replay_steps=may_replay, activation_bytes=sample_bytes, num_samples=(1,) * devices)
+    assert ("side by side" in why_no_processes(run_of(devices), found, [BIG])) == uses_workers
 
 
 @pytest.mark.parametrize(
