@@ -14,7 +14,6 @@ from coordinator.launch.describe import packet_error_tables
 from coordinator.launch.launcher import require_zmq
 from coordinator.launch.resources.footprint import Footprint, footprint
 from coordinator.launch.resources.gpus import query_gpus, tried
-from coordinator.launch.resources.host_share import WHOLE_HOST
 from coordinator.launch.resources.memory import why_no_processes
 from coordinator.launch.resources.placement import candidates
 from coordinator.launch.resources.short_runs import is_faster_on_cpu
@@ -97,7 +96,7 @@ def _why_workers(experiment: Experiment, facts: Facts) -> str:
         return "data.clients is set"
     with suppress(BadInput):  # the check of GPUs reports it
         gpus = candidates(experiment, facts.graphics) if experiment.may_use_gpus else ()
-        if is_faster_on_cpu(experiment, facts.survey, WHOLE_HOST.cores()):
+        if is_faster_on_cpu(experiment, facts.survey):
             gpus = ()
         return why_no_processes(experiment, facts.survey, gpus)
     return ""

@@ -4,7 +4,6 @@ from math import inf
 from platform import python_version
 
 from coordinator.launch.resources.gpus import Seen
-from coordinator.launch.resources.host_share import WHOLE_HOST
 from coordinator.launch.resources.placement import Placement, candidates, capacity, place_run
 from coordinator.launch.resources.short_runs import FASTER_ON_CPU, is_faster_on_cpu
 from hearsay.doctor.facts import Folder, Package, Software
@@ -75,7 +74,7 @@ def placement(experiment: Experiment, survey: Survey | None, seen: Seen) -> Plac
     Raises BadInput.
     """
     chosen = candidates(experiment, seen if experiment.may_use_gpus else Seen())
-    if is_faster_on_cpu(experiment, survey, WHOLE_HOST.cores()):
+    if is_faster_on_cpu(experiment, survey):
         return None
     return place_run(experiment, chosen, survey) if chosen and survey else None
 

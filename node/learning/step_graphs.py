@@ -6,20 +6,20 @@ stays outside the graph, so learning rates, corrections and the optimiser's stat
 """
 # See docs/decisions/processes.md#cuda-graphs
 
+import gc
 import warnings
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from itertools import chain
 
 import torch
 from torch import nn
 
-from node.host.turns import once
 from node.learning.inputs import leaves, map_tensors
 from node.learning.model.activations import saved_activations
 from node.learning.task import Samples
-from protocol.experiment.sections.resources import MAX_GRAPH_ACTIVATION_BYTES, STREAMS_PER_WORKER
+from protocol.experiment.sections.resources import MAX_GRAPH_BYTES, STREAMS_PER_WORKER
 from protocol.host.notes import warn
 
 type Passes = Callable[[Samples], torch.Tensor]
@@ -57,16 +57,15 @@ class _Lane:
             default.set_state(self._generator.get_state())
 
 
-class _Lanes:
-    """The lanes of a worker, which its devices get in turn."""
+_lanes_of_devices: dict[torch.device, list[_Lane]] = {}
+"""For each GPU, the lane of each device of this process. They last as long as the process."""
 
-    def __init__(self) -> None:
-        self._of_devices: dict[torch.device, list[_Lane]] = {}
 
-    def take(self, gpu: torch.device) -> _Lane:
-        taken = self._of_devices.setdefault(gpu, [])
-        taken.append(_Lane(gpu) if len(taken) < STREAMS_PER_WORKER else taken[-STREAMS_PER_WORKER])
-        return taken[-1]
+def _next_lane(gpu: torch.device) -> _Lane:
+    """Return the lanes of a GPU in turn."""
+    taken = _lanes_of_devices.setdefault(gpu, [])
+    taken.append(_Lane(gpu) if len(taken) < STREAMS_PER_WORKER else taken[-STREAMS_PER_WORKER])
+    return taken[-1]
 
 
 @dataclass(frozen=True)
@@ -93,7 +92,7 @@ class StepGraphs:
         self._parameters = list(module.parameters())
         self._is_requested = is_requested
         self._on_queued = on_queued
-        self._lane = once(_Lanes).take(self._parameters[0].device)
+        self._lane = _next_lane(self._parameters[0].device)
         self._graphs: dict[Hashable, _Graph] = {}
         self._tried: set[Hashable] = set()
         self._gradients: dict[nn.Parameter, torch.Tensor] = {}
@@ -136,7 +135,12 @@ class StepGraphs:
             if key not in self._tried:  # libraries choose their kernels and allocate workspaces meanwhile
                 self._tried.add(key)
                 return self._try(passes, batch)
-            graph = self._graphs[key] = self._capture(passes, batch)
+            try:
+                graph = self._graphs[key] = self._capture(passes, batch)
+            except torch.OutOfMemoryError:  # unlike an ordinary step, a capture cannot free cached memory
+                self._has_given_up = True
+        if graph is None:
+            return passes(batch)
         for fixed, one in zip(graph.inputs, inputs, strict=True):
             fixed.copy_(one)
         graph.cuda_graph.replay()
@@ -146,7 +150,8 @@ class StepGraphs:
 
     def _try(self, passes: Passes, batch: Samples) -> torch.Tensor:
         """Run the passes as usual, and give up graphs if these cannot capture them, or would gain nothing."""
-        with _waits_for_gpu() as waits, saved_activations(self._module) as activations:
+        measuring = nullcontext({}) if self._is_requested else saved_activations(self._module)
+        with _waits_for_gpu() as waits, measuring as activations:
             loss = passes(batch)
         obstacle = ""
         if waits:
@@ -155,7 +160,8 @@ class StepGraphs:
             obstacle = "has sparse gradients"
         if obstacle and self._is_requested:
             warn(f"resources.cuda_graphs has no effect, since a local step {obstacle}")
-        is_too_large = sum(activations.values()) > MAX_GRAPH_ACTIVATION_BYTES and not self._is_requested
+        num_bytes = sum(activations.values()) + sum(p.nbytes for p in self._parameters if p.requires_grad)
+        is_too_large = num_bytes > MAX_GRAPH_BYTES and not self._is_requested
         self._has_given_up = bool(obstacle) or is_too_large
         return loss
 
@@ -165,21 +171,33 @@ class StepGraphs:
             self._gradients = {p: torch.empty_like(p) for p in self._parameters if p.requires_grad}
         fixed = Samples(*map_tensors(torch.clone, tuple(batch)))
         cuda_graph = torch.cuda.CUDAGraph()
-        self._lane.graphs.append(cuda_graph)
-        try:
-            # Other threads, such as that of nccl, may use CUDA meanwhile.
-            cuda_graph.capture_begin(self._lane.memory_pool, capture_error_mode="thread_local")
-            try:
-                loss = passes(fixed)
-                found = {p: p.grad for p in self._parameters if p.grad is not None}
-                torch._foreach_copy_([self._gradients[p] for p in found], list(found.values()))
-            finally:
-                cuda_graph.capture_end()
-        except RuntimeError as error:
-            error.add_note("if its CUDA graph is the cause, set resources.cuda_graphs = never")
-            raise
+        with _capturing(cuda_graph, self._lane):
+            loss = passes(fixed)
+            found = {p: p.grad for p in self._parameters if p.grad is not None}
+            torch._foreach_copy_([self._gradients[p] for p in found], list(found.values()))
         gradients = [self._gradients[p] if p in found else None for p in self._parameters]
         return _Graph(cuda_graph, leaves(tuple(fixed)), loss, gradients)
+
+
+@contextmanager
+def _capturing(graph: torch.cuda.CUDAGraph, lane: _Lane) -> Iterator[None]:
+    """Capture a graph. Unlike `torch.cuda.graph`, this waits for no other stream, and empties no cache."""
+    lane.graphs.append(graph)
+    collects_garbage = gc.isenabled()
+    gc.disable()  # the finalisers of CUDA's objects would invalidate the capture
+    try:
+        # Other threads, such as that of nccl, may use CUDA meanwhile.
+        graph.capture_begin(lane.memory_pool, capture_error_mode="thread_local")
+        try:
+            yield
+        finally:
+            graph.capture_end()
+    except RuntimeError as error:
+        error.add_note("if its CUDA graph is the cause, set resources.cuda_graphs = never")
+        raise
+    finally:
+        if collects_garbage:
+            gc.enable()
 
 
 @contextmanager

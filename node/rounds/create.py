@@ -113,7 +113,9 @@ def create_averager(
     def donate(round_: int) -> None:
         membership.send_parameters(donated, round_, radio.meter.air_s)
 
-    # These two outlive an aggregator, since they are also read from outside the rounds.
+    # These features have a state, which outlives an aggregator that is replaced within the first round.
+    is_isolated = experiment.aggregation.kind == "none" or experiment.devices == 1
+    reach = ReachCheck(radio.sources, model, has_server=bool(num_servers), is_isolated=is_isolated)
     faults = PlannedFaults(experiment.fault, device, membership.wait) if experiment.fault else None
     outages = None
     if outage:
@@ -137,7 +139,7 @@ def create_averager(
             components.track("aggregation.method", method.own)
         if type(aggregator) is Gossip and part.values is model.x and len(model.x) == len(model.parameters):
             aggregator.correct_while_mixing(corrector)
-        is_isolated = experiment.aggregation.kind == "none" or experiment.devices == 1
+        reach.method = method
         features: list[RoundFeature | None] = [
             outages,
             faults,
@@ -146,7 +148,7 @@ def create_averager(
             MethodInputs(method, radio) if isinstance(method, CustomMethod) else None,  # after the policy
             _resync(experiment, method, peers, collective, watch) if isinstance(method, SparseLoCo) else None,
             SecureModel(secure, ends_in_common=not experiment.has_script) if secure else None,
-            ReachCheck(radio.sources, model, method, has_server=bool(num_servers), is_isolated=is_isolated),
+            reach,
             Recharging(meter.battery, meter) if meter.battery else None,
         ]
         return aggregator, [feature for feature in features if feature is not None]

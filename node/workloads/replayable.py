@@ -27,6 +27,8 @@ def may_replay_steps(experiment: Experiment, module: nn.Module) -> bool:
     """Return whether a device with this model tries CUDA graphs, if it computes on a GPU."""
     if experiment.privacy.is_on:
         return False
+    if any(isinstance(layer, nn.RNNBase) and layer.dropout for layer in module.modules()):
+        return False  # cuDNN keeps one state for their dropout, outside the generators and the graphs
     if experiment.resources.cuda_graphs != "auto":
         return experiment.resources.cuda_graphs == "always"
     if experiment.task.kind not in REPLAYABLE_TASKS or is_custom(experiment.training.optimiser):
@@ -45,7 +47,7 @@ def _code_in(module: nn.Module) -> Iterator[object]:
     for layer in module.modules():
         yield type(layer)
         for name, value in vars(layer).items():
-            if name.endswith("_hooks"):
+            if name.endswith("_hooks") and isinstance(value, dict):
                 yield from value.values()
             elif callable(value):
                 yield value

@@ -1,7 +1,7 @@
 """The counters of a link that are summed over rounds and links.
 
 A device's tally, its reports, the totals of the log and the summary inherit them. A new counter needs a field
-here, and an increment of `radio.counters(neighbour)` where the event happens.
+here, and an increment of `radio.counters.links[neighbour]` where the event happens.
 """
 
 from dataclasses import make_dataclass

@@ -210,7 +210,9 @@ def test_graphs_in_workers_and_processes_equal_ordinary_steps(whole_run, setting
     settings = (*settings, "training.local_steps=3", "resources.gpus=[0]")
     ordinary = whole_run(*settings, "resources.cuda_graphs=never").parameters()
     for size in (1,) if "overlap" in settings[0] else (1, 4):  # no worker can overlap
-        replayed = whole_run(*settings, f"resources.devices_per_process={size}").parameters()
+        run = whole_run(*settings, "resources.cuda_graphs=always", f"resources.devices_per_process={size}")
+        assert "cuda_graphs" not in run.table + str(run.summary["warnings"])  # it would say that it has none
+        replayed = run.parameters()
         assert replayed.keys() == ordinary.keys()
         assert all(np.array_equal(replayed[name], x) for name, x in ordinary.items())
 

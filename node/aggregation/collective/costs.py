@@ -22,7 +22,7 @@ def charge_number(radio: DeviceRadio, neighbours: tuple[int, ...]) -> float:
         return 0.0
     airtime_s = radio.links.grid.access.side_airtime_s(NUMBER_BITS)
     for neighbour in neighbours:
-        radio.counters.links[neighbour]  # or the report would lack the link
+        radio.counters.add_link(neighbour)  # or the report would lack the link
         radio.meter.ledger.transmit((neighbour,), airtime_s)
         radio.meter.ledger.receive(neighbour, airtime_s)
     return airtime_s / radio.config.duty_cycle

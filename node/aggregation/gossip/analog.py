@@ -136,7 +136,7 @@ class AnalogExchange:
         if unaddressed := [device for device in self._radio.links.row.weights if device not in sent.outgoing]:
             self._link.send_silence(unaddressed)
             for device in unaddressed:
-                self._radio.counters.links[device]  # the link is in the report even if nothing was sent
+                self._radio.counters.add_link(device)  # the link is in the report even if nothing was sent
 
     def advance(self, watch: Stopwatch) -> bool:
         """Sum the frames once none is missing, then read how each neighbour scaled this device's signal."""

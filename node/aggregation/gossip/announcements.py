@@ -63,7 +63,7 @@ class Announcements:
         frames = {device: self._peers.inbox.get(device, Kind.ANNOUNCEMENT) for device in partners}
         header_s = radio.links.grid.access.side_airtime_s(0)
         for device, frame in frames.items() if header_s else ():
-            radio.counters.links[device]  # the link has costs, so it is in the report
+            radio.counters.add_link(device)  # the link has costs, so it is in the report
             if frame and not frame.is_void:
                 radio.meter.ledger.receive(device, header_s)
         return {device for device, frame in frames.items() if frame and frame.is_void}

@@ -91,7 +91,7 @@ class AnalogGather(Gather):
         inbox, link = self._peers.inbox, self._analog
         senders = {}
         for device in star.clients:
-            self._radio.counters.links[device]  # a client that stays silent is in the report, too
+            self._radio.counters.add_link(device)  # a client that stays silent is in the report, too
             yield partial(inbox.may_come, device, Kind.AMPLITUDES, self.part)
             frame = inbox.get(device, Kind.AMPLITUDES, part=self.part)
             if frame is None or not frame.is_void:

@@ -20,10 +20,10 @@ class ReachCheck(RoundFeature):
 
     sources: SourceLog
     model: FlatModel
-    method: Method | None
     has_server: bool
     """Whether a device discards its own update, unless a server gets it."""
     is_isolated: bool
+    method: Method | None = None
     _unmixed: int = 0
     """The checksum of the model that this round would leave without any other device."""
     _mixed: int = 0

@@ -13,9 +13,9 @@ FASTER_PRECISIONS = (
 )
 STREAMS_PER_WORKER = 8
 """The devices of a worker that compute side by side on a GPU. CUDA's default allows no more streams."""
-MAX_GRAPH_ACTIVATION_BYTES = 2**28
-"""The largest activations of a batch that get a CUDA graph by default. Each stream keeps them in memory, and
-larger steps are bound by arithmetic instead of launches."""
+MAX_GRAPH_BYTES = 2**28
+"""The largest size of a step's activations and gradients for which it gets a CUDA graph by default. Each
+stream keeps them in memory, and larger steps are bound by arithmetic instead of launches."""
 
 
 def _list_or_word(value: object) -> str:
@@ -38,8 +38,8 @@ class Resources(Section):
         ],
         Discriminator(_list_or_word),  # one error message, for a word or for a list, not for both
     ] = "auto"
-    """GPUs that devices may use. `auto`: GPUs if all devices fit, unless the CPU would finish the run before
-    they have started. `all`: GPUs, with an error unless all devices fit, and a warning on a host without any.
+    """GPUs that devices may use. `auto`: GPUs if all devices fit, unless the run is predicted to be shorter
+    than their start. `all`: GPUs, with an error unless all devices fit, and a warning on a host without any.
     `none`: the CPU. A list, such as `[0, 1]`, requires the GPUs with these numbers."""
     devices_per_gpu: Annotated[int, Field(ge=0, le=4096), When("gpus != none")] = 0
     """Maximum devices per GPU. 0 allows as many as its memory holds."""
@@ -47,7 +47,7 @@ class Resources(Section):
         Literal["auto", "always", "never"], When("gpus != none", "training.loop != script")
     ] = "auto"
     """Whether the built-in trainer replays the forward and backward pass on a GPU as a CUDA graph, which is
-    faster and gives the same bits. `auto`: for small models that consist of built-in layers or torch's own,
+    faster and changes no result. `auto`: for small models that consist of built-in layers or torch's own,
     with a built-in task and optimiser. `always`: also for your own code, whose Python then runs only for the
     first two batches of each shape. Private runs take ordinary steps."""
     devices_per_process: OrAuto[Annotated[int, Field(ge=1, le=MAX_DEVICES)]] = 1

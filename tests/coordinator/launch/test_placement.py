@@ -16,6 +16,7 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources import gpus as gpus_module
 from coordinator.launch.resources.footprint import ACTIVATIONS, CUDA_HOST_BYTES, footprint
 from coordinator.launch.resources.gpus import MIB, Gpu, Seen, parse_gpus, query_gpus, tried, visible
+from coordinator.launch.resources.host_share import HostShare
 from coordinator.launch.resources.memory import why_no_processes
 from coordinator.launch.resources.placement import (
     CONTEXT_BYTES,
@@ -501,18 +502,23 @@ def test_devices_with_graphs_share_workers(devices, may_replay, sample_bytes, us
         ([], 1, 5e6, False),
         ([], 8, 5e6, True),
         (["training.evaluate_every=1"], 8, 5e6, False),
+        (["resources.devices_per_process=8"], 8, 5e6, False),
+        (["training.evaluate_every=10"], 8, 5e6, True),
+        (["training.evaluate_every=10", "training.evaluate=all"], 8, 5e6, False),
+        (["privacy.noise_multiplier=1"], 2, 1e6, False),
         (["resources.gpus=all"], 2, 1e6, False),
         (["transport.kind=nccl", "radio.kind=ideal"], 2, 1e6, False),
         ([], 2, 0.0, False),  # unknown
     ],
 )
-def test_auto_prefers_the_cpu_for_short_runs(tmp_path, changes, cores, forward_flops, is_faster):
+def test_auto_prefers_the_cpu_for_short_runs(tmp_path, monkeypatch, changes, cores, forward_flops, is_faster):
     """Eight devices pass 3 * 16,000 samples in training, and 8 * 10,000 in their last evaluation."""
     (tmp_path / "x.toml").write_text(
         "devices = 8\nrounds = 20\ntraining = {local_steps = 5, batch_size = 20, evaluate_every = 0}"
     )
     sizes = surveyed(forward_flops=forward_flops, num_samples=(1000,) * 8, num_test=10_000)
-    assert is_faster_on_cpu(load(tmp_path / "x.toml", changes), sizes, cores) == is_faster
+    monkeypatch.setattr(HostShare, "cores", lambda _: cores)
+    assert is_faster_on_cpu(load(tmp_path / "x.toml", changes), sizes) == is_faster
 
 
 def write_sites(folder, *num_rows):

@@ -229,6 +229,18 @@ def test_steps_that_wait_for_the_gpu_stay_ordinary(monkeypatch, graphs):
     assert ["waits for the GPU" in one for one in warnings] == [True] * (graphs == "requested")
 
 
+def test_a_capture_without_memory_leaves_ordinary_steps():
+    def fail_in_capture(device, round_):
+        def allocate(*_):
+            if device.trainer.graphs and device.num_passes == 2:
+                raise torch.OutOfMemoryError
+
+        if round_ == 0:
+            device.model.module[3].register_forward_hook(allocate)
+
+    assert both(network(), before_round=fail_in_capture).num_passes == 5 * ROUNDS + 1
+
+
 def test_sparse_gradients_are_not_captured():
     module = nn.Embedding(3, 2, sparse=True).to(GPU)
     graphs = StepGraphs(module, is_requested=False, on_queued=pass_turn)
@@ -248,5 +260,5 @@ def test_sparse_gradients_are_not_captured():
 
 @pytest.mark.parametrize(("graphs", "num_passes"), [("auto", 5 * ROUNDS), ("requested", 2)])
 def test_large_steps_get_graphs_only_on_request(monkeypatch, graphs, num_passes):
-    monkeypatch.setattr(step_graphs, "MAX_GRAPH_ACTIVATION_BYTES", 1000)
+    monkeypatch.setattr(step_graphs, "MAX_GRAPH_BYTES", 1000)
     assert both(network(), graphs=graphs).num_passes == num_passes

@@ -9,10 +9,12 @@ import torch
 import hearsay
 from node.host.checkpoint import read_checkpoint
 from node.host.processor import CPU
+from node.rounds.features.outage_watch import OutageWatch
 from node.script.stored_model import StoredModel, try_to_write
 from node.script.trainer_facts import TrainerFacts, joining_with
 
-AVERAGER = SimpleNamespace(secure=None, is_cut_off=False, radio=SimpleNamespace(air_s=0.0, spent_j=0.0))
+RADIO = SimpleNamespace(meter=SimpleNamespace(air_s=0.0, spent_j=0.0))
+AVERAGER = SimpleNamespace(features=(), feature=lambda _: None, radio=RADIO)
 FIRST, OTHER, WAY = torch.randn(3, 1000, generator=torch.Generator().manual_seed(0))
 
 
@@ -78,7 +80,8 @@ def test_a_finished_script_stores_nothing_when_it_saves_its_state(stopped, tmp_p
 
 def test_a_site_stores_once_each_time_that_it_is_cut_off(stopped, tmp_path):
     def stored_after(rounds, *, is_cut_off):
-        changed = {"is_cut_off": is_cut_off, "control": SimpleNamespace(checkpoint_every=10), "watch": Mock()}
+        outages = Mock(spec=OutageWatch, outage=SimpleNamespace(is_cut_off=is_cut_off))
+        changed = {"features": [outages], "control": SimpleNamespace(checkpoint_every=10), "watch": Mock()}
         averager = SimpleNamespace(**vars(AVERAGER) | changed)
         stopped.save_if_due(averager, rounds)
         if rounds == 11:  # the script saves its own state, and then gets SIGTERM

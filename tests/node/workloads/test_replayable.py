@@ -73,6 +73,12 @@ def test_custom_components(sections):
     assert not may_replay_steps(experiment(**sections), plain())
 
 
+def test_recurrent_dropout_is_never_replayed():
+    always = experiment(resources={"cuda_graphs": "always"})
+    assert may_replay_steps(always, nn.LSTM(2, 2, num_layers=2))
+    assert not may_replay_steps(always, nn.LSTM(2, 2, num_layers=2, dropout=0.1))
+
+
 def test_private_runs_are_never_replayed():
     private = experiment(privacy={"noise_multiplier": 1.0}, resources={"cuda_graphs": "always"})
     assert not may_replay_steps(private, plain())
