@@ -47,8 +47,8 @@ class Turn(greenlet):
         """Whether `own` has its state, and the process may have that of another device."""
         self.is_called = False
         """Whether another device has ended the current wait."""
-        self.away_s = 0.0
-        """CPU time of the thread during the turns of other devices."""
+        self.cpu_s = 0.0
+        """CPU time of its earlier turns."""
         self.wait_number = 0
         """Identifies the current wait; 0 while the device runs or is queued."""
         self.watched: Watched = []
@@ -81,9 +81,7 @@ class Turn(greenlet):
         if not self.has_saved:
             self.own.save()
             self.has_saved = True
-        left_s = thread_time()
         self.parent.switch()
-        self.away_s += thread_time() - left_s
 
 
 class TurnScheduler:
@@ -93,6 +91,8 @@ class TurnScheduler:
         self.queue: deque[Turn] = deque()
         """Devices that can run."""
         self.shared: dict[object, Any] = {}
+        self.switched_cpu_s = thread_time()
+        """CPU time of the thread when the previous turn ended."""
         self._selector = selectors.DefaultSelector()
         self._timers: list[tuple[float, int, Turn]] = []
         self._numbers = count(1)
@@ -109,6 +109,8 @@ class TurnScheduler:
                     if turn.needs_globals:
                         turn.restore_globals()
                     turn.switch()
+                    before_s, self.switched_cpu_s = self.switched_cpu_s, thread_time()
+                    turn.cpu_s += self.switched_cpu_s - before_s
                     if turn.dead:
                         self._watch(turn, [])
                         num_left -= 1
@@ -242,4 +244,4 @@ def without_globals() -> Iterator[None]:
 def device_time() -> float:
     """Return the CPU time of this thread, without the turns of other devices [s]."""
     turn = current_turn()
-    return thread_time() - (turn.away_s if turn else 0.0)
+    return thread_time() + (turn.cpu_s - turn.scheduler.switched_cpu_s if turn else 0.0)

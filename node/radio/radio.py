@@ -341,20 +341,26 @@ class DeviceRadio:
         return replace(row, weights={d: 0.0 if d in self._accomplices else w for d, w in row.weights.items()})
 
 
+class _Accesses(dict[tuple[Layout, int, int, Modulation], Access]):
+    """The slots that a worker has planned. Each plan looks at all devices, and is the same for all."""
+
+
 def _first_grid(experiment: Experiment, start: Start, layout: Layout) -> SlotTiming:
     """Return the slots that the coordinator has planned."""
-    access = plan_access(
-        experiment,
-        layout,
-        num_colours=start.num_slots,
-        max_degree=start.max_degree,
-        slowest=start.slowest,
-        slots=start.slots if needs_all_slots(experiment) else (),
-    )
+    planned, key = once(_Accesses), (layout, start.num_slots, start.max_degree, start.slowest)
+    if key not in planned:
+        planned[key] = plan_access(
+            experiment,
+            layout,
+            num_colours=start.num_slots,
+            max_degree=start.max_degree,
+            slowest=start.slowest,
+            slots=start.slots if needs_all_slots(experiment) else (),
+        )
     turns = {device: turn for turn, device in enumerate(sorted(n.device for n in start.neighbours))}
     slots = {n.device: n.slot for n in start.neighbours}
     turns_there = {n.device: n.turn for n in start.neighbours}
-    return SlotTiming(access, start.slot, turns, slots, turns_there)
+    return SlotTiming(planned[key], start.slot, turns, slots, turns_there)
 
 
 def _refresh_grid(

@@ -84,7 +84,8 @@ def test_every_value_has_an_origin_and_no_written_one_vanishes_silently(loaded, 
         ), case
         assert flat(hearsay.load_experiment(experiment)) | {"recipe": ()} == values | {"recipe": ()}, case
         changed = {key for key, value in values.items() if value != defaults()[key]}
-        assert changed - {"recipe"} <= describe_origins(experiment).keys(), case
+        unset = {"recipe", "rounds"} if experiment.has_script else {"recipe"}  # its loop ends the run
+        assert changed - unset <= describe_origins(experiment).keys(), case
         written = dict(dotted_items(tomllib.loads(text)))
         for key in written.keys() & values.keys() - {
             "recipe",
