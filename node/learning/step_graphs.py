@@ -9,7 +9,7 @@ stays outside the graph, so learning rates, corrections and the optimiser's stat
 import gc
 import warnings
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from itertools import chain
 
@@ -150,7 +150,9 @@ class StepGraphs:
 
     def _try(self, passes: Passes, batch: Samples) -> torch.Tensor:
         """Run the passes as usual, and give up graphs if these cannot capture them, or would gain nothing."""
-        measuring = nullcontext({}) if self._is_requested else saved_activations(self._module)
+        measuring: AbstractContextManager[dict[int, int]] = nullcontext({})
+        if not self._is_requested:  # a user's code may use torch.func, which refuses the hooks that measure
+            measuring = saved_activations(self._module)
         with _waits_for_gpu() as waits, measuring as activations:
             loss = passes(batch)
         obstacle = ""
