@@ -29,8 +29,8 @@ class Trace(Section):
     """Contact trace with lines `t i j`, intervals, or events of the ONE simulator. Devices that meet during a
     round are neighbours in it. It implies `graph.kind = "contacts"` and `radio.snr = "given"`."""
     positions: Annotated[str, When("mobility.kind = trace")] = ""
-    """Mobility trace: a table of time, device, x and y in seconds and metres, BonnMotion movements, or SUMO
-    floating-car data. It implies `mobility.kind = "trace"`."""
+    """Mobility trace: a table of time, device, x and y in seconds and metres, movements of BonnMotion or
+    ns-2, or SUMO floating-car data. It implies `mobility.kind = "trace"`."""
     presence: Annotated[Literal["auto", "recorded", "always"], When("mobility.kind = trace")] = "auto"
     """When a device has links. `recorded`: from its first row to its last. `always`: it is static before and
     after them. `auto`: `recorded` for vehicle traces, such as those of SUMO."""

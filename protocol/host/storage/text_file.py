@@ -13,6 +13,7 @@ from protocol.host.storage.files import MAX_SMALL_BYTES, require_small
 WINDOWS_1252 = "windows-1252"
 _ANY_BYTES = "latin-1"
 """Never fails, so Beautiful Soup consults neither a declaration in the text nor an installed detector."""
+_PARQUET = b"PAR1"
 _GZIP = b"\x1f\x8b"
 _WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 """The first bytes of xlsx and ods, which are zip archives, and of xls."""
@@ -38,6 +39,8 @@ def read_text(file: Path, source: str, max_bytes: float = MAX_SMALL_BYTES) -> st
         ) from error
     if data.startswith(_WORKBOOKS):
         raise BadInput(f"{source}: is a workbook or a zip archive, not text; save it as CSV, or unpack it")
+    if data.startswith(_PARQUET) and data.endswith(_PARQUET):
+        raise BadInput(f"{source}: is a Parquet file, not text; save it as CSV")
     return decode_text(data, source)[0]
 
 

@@ -67,7 +67,7 @@ def read_bonnmotion(text: str, reading: Reading) -> PositionTrace:
                 yield Waypoint(number, at_us, str(device), tuple(line[k + 1 : k + stride]))
 
     roll, tracks = tracks_of(waypoints(), round(min(line[0] for line in lines) * SECOND_US), reading)
-    return PositionTrace(roll, tracks, max(int(one.times_us[-1]) for one in tracks.values()), "bonnmotion")
+    return PositionTrace(roll, tracks, max(int(one.times_us[-1]) for one in tracks.values()), "waypoints")
 
 
 def _leading_numbers(row: CellRow, separator: str) -> Sequence[float]:

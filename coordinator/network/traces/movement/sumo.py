@@ -41,6 +41,9 @@ _TABLES = (
     *map(_format, _KINDS),
     *(_format("", "angle", "speed", place) for place in ("lane", "edge")),  # --output.column-header plain
 )
+_ONLY_PLACES = _format("")
+"""Any table may have these columns, but only that of SUMO has a row for a time step without vehicles."""
+_EMPTY_STEP = re.compile(r"^[\d.:]+[;,]{3,} *$", re.MULTILINE)
 
 
 class _Record(NamedTuple):
@@ -58,7 +61,9 @@ _Parsed = tuple[set[int], Callable[[], Iterator[_Record]], str]
 
 def is_sumo(text: str) -> bool:
     """Say whether a text is XML, or has the columns of floating-car data."""
-    return _is_xml(text) or any(has_header(text, form) for form in _TABLES)
+    if _is_xml(text) or any(has_header(text, form) for form in _TABLES):
+        return True
+    return has_header(text, _ONLY_PLACES) and _EMPTY_STEP.search(text) is not None
 
 
 def _is_xml(text: str) -> bool:
@@ -142,7 +147,9 @@ def _from_xml(text: str, reading: Reading) -> _Parsed:
 
 
 def _from_table(text: str, reading: Reading) -> _Parsed:
-    table = read_table(text, next(form for form in _TABLES if has_header(text, form)), reading)
+    table = read_table(
+        text, next(form for form in (*_TABLES, _ONLY_PLACES) if has_header(text, form)), reading
+    )
     if _CLOCK.fullmatch(next(table.rows.column(table.places["time"]))):
         times_us = table.column("time", partial(_read_time_us, separator=table.separator))
     else:  # SUMO counts seconds, also where they are in the range of Excel's dates

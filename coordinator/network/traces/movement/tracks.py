@@ -41,7 +41,7 @@ class PositionTrace:
     roll: Roll
     tracks: Mapping[str, Track]
     length_us: int
-    kind: Literal["table", "vehicles", "bonnmotion"] = "table"
+    kind: Literal["table", "vehicles", "waypoints"] = "table"
     stationary: frozenset[str] = frozenset()
     """Devices that one row places for the whole trace."""
     steps_us: Int64s | None = None

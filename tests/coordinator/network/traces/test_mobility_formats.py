@@ -1,8 +1,9 @@
-"""The formats of BonnMotion and SUMO, and devices that enter and leave."""
+"""The formats of BonnMotion, ns-2 and SUMO, and devices that enter and leave."""
 
 import gzip
 
 import numpy as np
+import pandas as pd
 import pytest
 
 from coordinator.network.network import lay_out
@@ -185,3 +186,67 @@ def test_degrees_become_metres(tmp_path, longitude, latitude, east_m, north_m):
 def test_bad_input(tmp_path, text, said):
     with pytest.raises(BadInput, match=said):
         read(tmp_path, text)
+
+
+NS2 = """\
+# nodes: 3, pause: 0.00
+$node_(0) set X_ 0.0
+$node_(0) set Y_ 0.0
+$node_(0) set Z_ 0.000000000000
+$node_(1) set X_ 10
+$node_(1) set Y_ 20
+$god_ set-dist 0 1 1
+$ns_ at 90.0 "$node_(0) setdest 54.0 172.0 2.0"
+$ns_ at 0.0 "$node_(0) setdest 300.0 400.0 1.0"
+$ns_ at 30 "$node_(1) setdest 10 65 0.5"
+$ns_ at 45.5 "$god_ set-dist 0 1 2"
+$ns_ at 150 "$node_(1) setdest 500 500 0.0"
+$node_(2) set X_ 5
+$node_(2) set Y_ 5
+$ns_ at 100 "$node_(2) set X_ 7"
+$ns_ at 170 "$node_(2) setdest 7 105 5"
+"""
+
+
+def test_ns2(tmp_path):
+    """Rounds take 60 s. Node 0 turns at (54, 72) after 90 s, and arrives after 140 s; node 2 jumps."""
+    measured = read(tmp_path, NS2)
+    assert (measured.names, measured.warnings, absent(measured)) == (("0", "1", "2"), (), [[]] * 4)
+    expected_m = [
+        [(0, 0), (36, 48), (54, 132), (54, 172)],
+        [(10, 20), (10, 35), (10, 65), (10, 65)],
+        [(5, 5), (5, 5), (7, 5), (7, 55)],
+    ]
+    np.testing.assert_allclose(places_m(measured), expected_m, atol=1e-4)
+
+
+def test_ns2_with_heights(tmp_path):
+    measured = read(tmp_path, NS2 + "$node_(1) set Z_ 12\n")
+    np.testing.assert_allclose(places_m(measured)[:, :, 2], np.repeat([[0], [12], [0]], 4, axis=1))
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ('$ns_ at 5 "$node_(0) start"', "is no movement of ns-2"),
+        ('$ns_ at 5 "$node_(0) setdest 1 2 fast"', "has a value that is not"),
+        ('$ns_ at 5 "$node_(0) setdest 1 2 -3"', "a speed of 0 or more"),
+        ('$ns_ at 5 "$node_(3) setdest 1 2 3"', "no first position"),
+    ],
+)
+def test_ns2_with_a_bad_line(tmp_path, line, cause):
+    with pytest.raises(BadInput, match=f"line 17: .*{cause}"):
+        read(tmp_path, NS2 + line)
+
+
+@pytest.mark.parametrize("header", ["timestep_time;vehicle_id;vehicle_x;vehicle_y", "time;id;x;y"])
+def test_sumo_with_only_x_and_y_lasts_to_its_empty_step(tmp_path, header):
+    measured = read(
+        tmp_path, f"{header}\n0.00;a;0;0\n0.00;b;5;0\n60.00;a;9;0\n60.00;b;5;9\n180.00;;;\n", devices=2
+    )
+    assert absent(measured) == [[], [], [0, 1], [0, 1]]
+
+
+def test_parquet_is_named(tmp_path):
+    with pytest.raises(BadInput, match="is a Parquet file"):
+        read(tmp_path, pd.DataFrame({"timestep_time": [0.0], "vehicle_x": [1.0]}).to_parquet())
