@@ -70,10 +70,10 @@ class Walk:
     def _choose_next(self) -> None:
         x, y = self._rng.uniform(0, self._area_m, 2).tolist()
         self._target_m = (x, y)
-        self._speed_m_s = float(self._rng.uniform(self._mobility.speed_min_m_s, self._mobility.speed_max_m_s))
+        self._speed_m_s = float(self._rng.uniform(*self._mobility.speeds_m_s))
 
     def _go(self, seconds: float) -> None:
-        while seconds > 0:
+        while seconds > 0 and self._speed_m_s:
             rest_s = min(self._rest_s, seconds)
             self._rest_s -= rest_s
             seconds -= rest_s

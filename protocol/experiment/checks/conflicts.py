@@ -294,10 +294,10 @@ def _check_encoder(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
 
 
 def _check_mobility(experiment: UncheckedExperiment) -> Iterator[str]:
-    walked_m = experiment.mobility.speed_max_m_s * experiment.mobility.round_s
+    walked_m = experiment.mobility.speeds_m_s[1] * experiment.mobility.round_s
     if experiment.mobility.kind != "none" and walked_m > MAX_CROSSINGS * experiment.graph.area_m:
         yield (
             f"mobility.round_s = {experiment.mobility.round_s:g}: devices of up to "
-            f"{experiment.mobility.speed_max_m_s:g} m/s would cross an area of "
+            f"{experiment.mobility.speeds_m_s[1]:g} m/s would cross an area of "
             f"{experiment.graph.area_m:g} m more than {MAX_CROSSINGS:,} times between two rounds; lower it"
         )

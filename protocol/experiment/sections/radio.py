@@ -403,14 +403,22 @@ class Mobility(Section):
     """Mobility model. `none`: devices are static. `random_waypoint`: they move between random points of the
     area. `trace`: they follow `trace.positions`. Movement needs `radio.snr = "geometry"`, or links that
     depend on the positions."""
-    speed_min_m_s: Annotated[float, Field(gt=0, le=1000)] = 0.5
+    speed_m_s: OrAuto[Annotated[float, Field(ge=0, le=1000)]] = "auto"
+    """Speed of all devices in m/s, which may be 0. With `auto`, each walk to a waypoint has a random speed
+    between the next two settings."""
+    speed_min_m_s: Annotated[float, Field(gt=0, le=1000), When("speed_m_s = auto")] = 0.5
     """Minimum speed in m/s."""
-    speed_max_m_s: Annotated[float, Field(gt=0, le=1000)] = 2.0
+    speed_max_m_s: Annotated[float, Field(gt=0, le=1000), When("speed_m_s = auto")] = 2.0
     """Maximum speed in m/s."""
     pause_s: Annotated[float, Field(ge=0, le=1e6)] = 0.0
     """Pause at each waypoint in seconds."""
     round_s: Annotated[float, Field(gt=0, le=1e6)] = 1.0
     """Seconds of movement between two rounds, independent of the simulated clock."""
+
+    @property
+    def speeds_m_s(self) -> tuple[float, float]:
+        """The lowest and the highest speed."""
+        return (self.speed_min_m_s, self.speed_max_m_s) if self.speed_m_s == "auto" else (self.speed_m_s,) * 2
 
     def _conflicts(self) -> Iterator[str]:
         if self.speed_min_m_s > self.speed_max_m_s:

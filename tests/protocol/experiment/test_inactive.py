@@ -174,6 +174,7 @@ OTHER = {
     "radio.analog.payload": "differences",
     "radio.analog.refresh_rounds": 1,
     "mobility.kind": "random_waypoint",
+    "mobility.speed_m_s": 5.0,
     "mobility.speed_min_m_s": 1.5,
     "mobility.speed_max_m_s": 9.0,
     "mobility.round_s": 9.0,

@@ -262,7 +262,7 @@ def test_key_in_the_wrong_section(write, key):
             "'mobility.gain_threshold': did you mean 'radio.analog.gain_threshold'?",
         ),
         ("[radio.analogue]\n", "'radio.analogue': did you mean 'analog'?"),
-        ("[mobility]\nspeed_m_s = 1", "'mobility.speed_m_s': did you mean 'speed_min_m_s'?"),
+        ("[mobility]\nspeed_ms = 1", "'mobility.speed_ms': did you mean 'speed_m_s'?"),
         ("[device]\ncpu_ghz = 1", "'device.cpu_ghz': did you mean 'cpu_hz'?"),
         ("[radio]\nmax_retries = 1", "'radio.max_retries': did you mean 'max_attempts'?"),
         ("[aggregation]\nsteps = 1", "'aggregation.steps': did you mean 'step'?"),

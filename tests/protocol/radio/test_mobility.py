@@ -28,6 +28,13 @@ def steps_m(places):
     return np.hypot(*np.diff(places, axis=0).T)
 
 
+@pytest.mark.parametrize("speed_m_s", [0.0, 0.1, 7.0])
+def test_one_speed_for_all(speed_m_s):
+    steps = steps_m(track(walk(speed_m_s=speed_m_s, round_s=0.5), 200))
+    assert np.median(steps) == pytest.approx(0.5 * speed_m_s)  # a turn shortens a few
+    assert steps.max() == pytest.approx(0.5 * speed_m_s)
+
+
 def test_initial_position():
     assert walk().place_m(0) == START_M
     assert walk().place_m(1) != START_M
