@@ -14,7 +14,7 @@ from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import method_of
 from protocol.link.access.rhythm import training_s
 from protocol.link.quality import interference_matters, worst_case_warning
-from protocol.radio.shannon import in_outage
+from protocol.radio.shannon import in_outage, mean_airtime_share
 from protocol.theory.fading_distributions import equally_likely_gains
 from protocol.topology.places import mean_snrs_vary
 
@@ -175,7 +175,7 @@ def _short_contacts(grid: SlotGrid) -> Iterator[str]:
     measured = grid.network.measured
     if not (measured and measured.contacts_s) or experiment.aggregation.kind == "none":
         return
-    frames_s = experiment.aggregation.gossip_steps * grid.of_gossip.data_turn_s
+    frames_s = experiment.aggregation.gossip_steps * grid.of_gossip.data_turn_s * _airtime_share(grid)
     share = np.mean(np.array(measured.contacts_s) < frames_s)
     if share >= _MIN_SHORT_SHARE:
         yield (
@@ -184,6 +184,16 @@ def _short_contacts(grid: SlotGrid) -> Iterator[str]:
             f"{np.median(measured.contacts_s):.3g} s. The frames arrive anyway, so the results are too good; "
             "compress them with codec.kind, or use a smaller model or a faster radio"
         )
+
+
+def _airtime_share(grid: SlotGrid) -> float:
+    """Return the share of its turn that a frame takes on the median link; below 1 only at a Shannon rate."""
+    radio = grid.experiment.radio
+    snrs_db = [snr for *_, both in grid.network.graph.edges(data="mean_snr_db") for snr in both.values()]
+    if not (radio.has_idealised_rate and snrs_db):
+        return 1.0
+    [share] = mean_airtime_share(radio, 10 ** (np.median([snrs_db], axis=1) / 10), np.zeros(1, dtype=np.intp))
+    return float(share)
 
 
 def _weak_links(grid: SlotGrid) -> Iterator[str]:

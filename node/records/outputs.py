@@ -130,6 +130,8 @@ class Reporter:
         tally, stages = self._radio.tally(), self._watch.stages()
         evaluation_wall_s, faults = self._watch.evaluation_wall_s, self._faults_met()
         choice, policy_values = self._radio.choice, self._radio.policy.logged if self._radio.policy else {}
+        if choice and choice.sends and not self._radio.links.row.shares:  # it had no receiver
+            choice = choice._replace(sends=False)
         sent_sizes = self._radio.counters.sent_sizes
         battery = self._radio.meter.battery
         charge = Charge(battery.level_j, battery.harvested_j) if battery else None

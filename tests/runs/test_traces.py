@@ -116,6 +116,26 @@ def test_a_run_warns_of_contacts_that_are_shorter_than_their_frames(tmp_path, ro
     assert found == ([f"trace.contacts: {share}"] if share else [])
 
 
+@pytest.mark.parametrize(("bandwidth_hz", "warns"), [(2e4, False), (20.0, True)])
+def test_contacts_are_compared_with_the_airtime_at_the_shannon_rate(tmp_path, bandwidth_hz, warns):
+    """At the lowest rate, 0.01 bit/s/Hz, a frame would outlast a second with both bandwidths."""
+    radio = {"profile": "paper", "bandwidth_hz": bandwidth_hz}
+    experiment = traced(tmp_path, "contacts", "start,end,i,j\n0,1,a,b\n60,61,b,c\n", rounds=2, radio=radio)
+    grid = CostInputs(experiment, frame_layout(experiment, 59), lay_out(experiment)).whole.grid
+    assert grid.of_gossip.data_turn_s > 1
+    assert any("contacts are shorter" in line for line in radio_warnings(grid)) == warns
+
+
+def test_a_device_without_neighbours_has_not_sent(tmp_path):
+    (tmp_path / "rule.py").write_text("import hearsay\n\ndef always(state):\n    return hearsay.Decision()\n")
+    rows = "start,end,i,j\n0,60,a,b\n60,120,b,c\n"
+    run = rehearse(
+        traced(tmp_path, "contacts", rows, rounds=2, policy={"kind": f"{tmp_path}/rule.py:always"})
+    )
+    sent = [[report.choice.sends for report in run.reports[device]] for device in range(3)]
+    assert sent == [[True, False], [True, True], [False, True]]
+
+
 @pytest.mark.parametrize(
     ("kind", "text"),
     [("links", LINKS), ("contacts", CONTACTS), ("positions", POSITIONS)],
