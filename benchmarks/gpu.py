@@ -1,6 +1,6 @@
 """A fleet on one GPU against a plain PyTorch script and pfl: `make peers`, then `python -m benchmarks.gpu`.
 
-The goals are for the median wall-clock time of a round. Hearsay has its default settings, with reproducible
+The goals are for the median wall-clock time of a round. Hearsay has CUDA graphs, reproducible
 float32 and, on the rings, a simulated radio. The other programs keep torch's default precision.
 """
 
@@ -116,7 +116,7 @@ def run(program: str, args: argparse.Namespace, interrupt: Interrupt) -> Timing:
     images = data_folder() / "fashion-mnist"
     paths = os.pathsep.join(filter(None, [str(THIS_CHECKOUT), os.environ.get("PYTHONPATH")]))
     with TemporaryDirectory(dir=".") as out:
-        overrides = [f"--set={setting}" for setting in args.set]
+        overrides = [f"--set={setting}" for setting in ("resources.cuda_graphs=auto", *args.set)]
         command = {
             HEARSAY: [sys.executable, "-P", "-m", "coordinator", "run", FILE, f"--out={out}/run", *overrides],
             SCRIPT: [sys.executable, "-P", SUPPORT / "plain_ring.py", FILE, images],

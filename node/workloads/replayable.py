@@ -1,6 +1,6 @@
 """Decides whether local steps may be replayed as CUDA graphs.
 
-A replay skips the Python code of model and task, and no trial can show that this is safe. So by default, all
+A replay skips the Python code of model and task, and no trial can show that this is safe. So with "auto", all
 of that code must be torch's or Hearsay's own.
 """
 

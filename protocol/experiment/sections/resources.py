@@ -14,7 +14,7 @@ FASTER_PRECISIONS = (
 STREAMS_PER_WORKER = 8
 """The devices of a worker that compute side by side on a GPU. CUDA's default allows no more streams."""
 MAX_GRAPH_BYTES = 2**28
-"""The largest size of a step's activations and gradients for which it gets a CUDA graph by default. Each
+"""The largest size of a step's activations and gradients for which it gets a CUDA graph with `auto`. Each
 stream keeps them in memory, and larger steps are bound by arithmetic instead of launches."""
 
 
@@ -45,7 +45,7 @@ class Resources(Section):
     """Maximum devices per GPU. 0 allows as many as its memory holds."""
     cuda_graphs: Annotated[
         Literal["auto", "always", "never"], When("gpus != none", "training.loop != script")
-    ] = "auto"
+    ] = "never"
     """Whether the built-in trainer replays the forward and backward pass on a GPU as a CUDA graph, which is
     faster and changes no result. `auto`: for small models that consist of built-in layers or torch's own,
     with a built-in task and optimiser. `always`: also for your own code, whose Python then runs only for the

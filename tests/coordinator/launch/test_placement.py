@@ -461,7 +461,8 @@ def test_resources_round_trip(write):
 def test_memory_from_a_survey():
     """Softmax regression of 7 features saves its input."""
     data = Data(kind="synthetic", num_samples=100, num_features=7, test_fraction=0.2)
-    experiment = Experiment(devices=3, data=data, model=Model(kind="mlp", hidden=()))
+    with_graphs = Resources(cuda_graphs="auto")
+    experiment = Experiment(devices=3, data=data, model=Model(kind="mlp", hidden=()), resources=with_graphs)
     answer = survey(experiment)
     need, largest = need_of(experiment, answer), max(answer.num_samples)
     assert need.data_bytes == (largest + 20) * (7 * 4 + 8)

@@ -1,4 +1,4 @@
-"""By default, only code of torch and Hearsay is skipped by the replay of a CUDA graph."""
+"""Unless the user asks for more, only code of torch and Hearsay is skipped by the replay of a CUDA graph."""
 
 import pytest
 import torch
@@ -43,7 +43,7 @@ CHANGES = {
 
 
 def experiment(**sections):
-    return Experiment.model_validate(sections)
+    return Experiment.model_validate({"resources": {"cuda_graphs": "auto"}} | sections)
 
 
 @pytest.mark.parametrize("kind", ["mlp", "cnn", "resnet20", "vit"])
