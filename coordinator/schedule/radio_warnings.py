@@ -189,7 +189,8 @@ def _short_contacts(grid: SlotGrid) -> Iterator[str]:
 def _airtime_share(grid: SlotGrid) -> float:
     """Return the share of its turn that a frame takes on the median link; below 1 only at a Shannon rate."""
     radio = grid.experiment.radio
-    snrs_db = [snr for *_, both in grid.network.graph.edges(data="mean_snr_db") for snr in both.values()]
+    edges = grid.network.graph.edges(data=True)
+    snrs_db = [link["mean_snr_db"][end] for *ends, link in edges for end in ends]
     if not (radio.has_idealised_rate and snrs_db):
         return 1.0
     [share] = mean_airtime_share(radio, 10 ** (np.median([snrs_db], axis=1) / 10), np.zeros(1, dtype=np.intp))

@@ -252,7 +252,10 @@ POWER = {"radio.access": "csma", "radio.sensing": "power"}
 SHARE_SLOTS = {"devices": 6, "graph.kind": "ring"}
 BESIDE = {
     "radio.loss_unit": {"radio.packet_loss": 0.5},
-    "mobility.kind": {"rounds": 3, "mobility.round_s": 30.0},
+    **{
+        f"mobility.{key}": {"rounds": 3, "mobility.round_s": 30.0}
+        for key in ("kind", "speed_min_m_s", "speed_max_m_s")
+    },
     "device.sleep_power_w": {"graph.sleep_share": 0.4},
     "aggregation.correction_scale": {
         "aggregation.correction": "exact_diffusion",
@@ -280,10 +283,10 @@ BESIDE = {
 """Key -> other settings that the key needs."""
 SMALLEST = {"devices": 2, "rounds": 1}
 NEEDS_MORE = {
-    "devices": r"graph\.|mobility.kind|training.(averaging|device_weights)"
+    "devices": r"graph\.|mobility\.|training.(averaging|device_weights)"
     r"|aggregation.(tolerated|correction_scale|step_exponent)"
     r"|radio.(coherence_|burst_share|cast|contention.(window_max|max_repeats)|analog.gain_threshold)",
-    "rounds": r"graph.sleep|mobility.kind|training.(averaging|reset_momentum|decay_)"
+    "rounds": r"graph.sleep|mobility\.|training.(averaging|reset_momentum|decay_)"
     r"|radio.(coherence_rounds|burst_share|contention.(window_max|max_repeats))"
     r"|aggregation.(tolerated|epoch_rounds|error_decay|correction_|step_exponent|.*momentum)",
 }

@@ -126,6 +126,7 @@ BAD_VALUES = {
     },
     "mobility": {
         "kind": ("'brownian'", "expected 'none', 'random_waypoint' or 'trace'"),
+        "speed_m_s": ("-1", "must be >= 0 and <= 1000 m/s"),
         "speed_min_m_s": ("0", "must be > 0 and <= 1000 m/s"),
         "speed_max_m_s": ("1001", "must be > 0 and <= 1000 m/s"),
         "pause_s": ("-1", "must be >= 0 and <= 1e+06 seconds"),
@@ -763,7 +764,8 @@ def test_round_trip_covers_all_keys():
         aggregation=Aggregation(secure=True), radio=Radio(kind="ideal"), runtime=Runtime(site_files="local")
     )
     relaying = Experiment(aggregation=Aggregation(relays=1))
-    assert set().union(*map(changed, (*experiments, secure, relaying))) == every
+    walking = Experiment(mobility=Mobility(kind="random_waypoint", speed_m_s=1.0))
+    assert set().union(*map(changed, (*experiments, secure, relaying, walking))) == every
 
 
 @pytest.mark.parametrize("experiment", [SETTINGS, OTHERS, TRACKING], ids=["config", "others", "tracking"])
