@@ -50,10 +50,13 @@ def test_levels_and_rests_follow_the_recursion(kind):
     table = rounds_of(*IDEAL, *SUN, *kind)
     assert table.battery_joules.max() == 0.025
     assert not table.trains.all()
+    awake = table.pivot(index="round", columns="device", values="trains")
     for device in (1, 2, 3):
         level_j = 0.02
         for row in table[table.device == device].itertuples():
-            assert row.trains == row.sends == (level_j >= ROUND_J)
+            assert row.trains == (level_j >= ROUND_J)
+            has_receiver = kind == SERVER or awake.loc[row.round, [device - 1, (device + 1) % 4]].any()
+            assert row.sends == (row.trains and has_receiver)
             level_j = min(level_j - row.trains * ROUND_J + row.harvested_joules, 0.025)
             assert row.battery_joules == pytest.approx(level_j)
 
