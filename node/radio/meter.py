@@ -63,7 +63,7 @@ class Meter:
 
     @property
     def spent_j(self) -> float:
-        """The energy spent since the start of the run [J]."""
+        """The energy that the device has spent since the start of the run [J]."""
         return self.spent_before_j + self.ledger.total_j
 
     def begin_round(self, *, is_awake: bool) -> None:

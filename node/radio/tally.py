@@ -42,7 +42,7 @@ class RoundCounters:
 
     @cached_property
     def analog_log(self) -> AnalogLog:
-        """The errors of this round's analog sums."""
+        """The log of the errors in this round's analog (over-the-air) sums of models."""
         return AnalogLog()
 
     def analog_values(self) -> dict[str, float]:

@@ -41,7 +41,7 @@ class ReachCheck(RoundFeature):
                 self.sources.add_training()
 
     def after_mixing(self, round_: int) -> None:
-        """Note the mixed model."""
+        """Record a checksum of the model after it has been mixed with those of the neighbours."""
         self._mixed = self._checksum()
 
     def after_round(self, round_: int) -> None:
