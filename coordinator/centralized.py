@@ -88,8 +88,8 @@ def _steps(experiment: Experiment, num_samples: Sequence[int]) -> dict[str, int]
     if epochs and share == 1 and min(passes, default=epochs) == epochs:
         return {"max_round_steps": 0, "warmup_steps": training.warmup_steps * num_training(experiment)}
     samples = sum(
-        one * own or training.nominal_local_steps * min(batch_size, own)
-        for one, own in zip(passes, num_samples, strict=True)
+        one * own or training.steps_per_round(own, device) * min(batch_size, own)
+        for device, (one, own) in enumerate(zip(passes, num_samples, strict=True))
     )
     steps = round(share * samples / min(batch_size, sum(num_samples)))
     return {

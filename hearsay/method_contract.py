@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import combinations
 from math import inf
 from pathlib import Path
@@ -110,6 +111,11 @@ class _Surroundings:
         return np.random.default_rng(0).uniform(0, 100, (NUM_DEVICES, 3))
 
 
+def _quadratic_loss(device: int, parameters: torch.Tensor, _round: int, _num_samples: int | None) -> float:
+    """Return a made-up loss for `GossipStep.evaluate`, whose minimum differs between the devices."""
+    return float((parameters - device / NUM_DEVICES).square().mean())
+
+
 class _Trial:
     """The methods of all devices. In each round another packet is lost on all links."""
 
@@ -143,6 +149,7 @@ class _Trial:
             in_star = range(NUM_DEVICES) if device == 0 else [0]
             neighbours = in_star if self._has_server else self._weights[device]
             method.surroundings = _Surroundings(device, neighbours)
+            method.evaluator = partial(_quadratic_loss, device)
 
     def run(self, start: torch.Tensor, rounds: range) -> torch.Tensor:
         """Return the parameters after some rounds, one row for each device."""

@@ -50,6 +50,8 @@ class Purpose(IntEnum):
     CHANNEL = 29
     PARTICIPATION = 30
     COMPONENTS = 31
+    TEST_MIX = 32
+    METHOD_SAMPLE = 33
     PRIVACY = 40
     CONTENTION = 70
     NEIGHBOURS = 61

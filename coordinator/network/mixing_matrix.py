@@ -13,7 +13,6 @@ from scipy.sparse import csr_array, diags_array
 from scipy.sparse.linalg import eigsh
 
 from protocol.arrays import Floats
-from protocol.errors import BadInput
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.experiment.sections.learning import Training
 from protocol.topology.given import GivenEdge
@@ -31,7 +30,7 @@ def mixing_matrix(
 
     metropolis  W_ij = 1 / (1 + max(deg_i, deg_j))
     max_degree  W_ij = 1 / (1 + the largest degree)
-    uniform     W_ij = 1 / (1 + degree); BadInput unless all degrees are equal
+    uniform     W_ij = 1 / (1 + degree), for a regular graph; protocol/topology/topology.py weights others
     given       as metropolis, for links that are not the user's; see `given_matrix`
 
     Sources: Xiao, Boyd and Lall, "A scheme for robust distributed sensor fusion based on average
@@ -40,12 +39,6 @@ def mixing_matrix(
     """
     adjacency = nx.to_scipy_sparse_array(graph, nodelist=range(len(graph)), dtype=np.dtype(np.float64))
     degrees = adjacency.sum(axis=1)
-    if rule == "uniform" and degrees.min() != degrees.max():
-        raise BadInput(
-            f"graph.weights = uniform: needs a regular graph; here device {degrees.argmin()} has "
-            f"{degrees.min():.0f} and device {degrees.argmax()} has {degrees.max():.0f} neighbours; "
-            "use metropolis or max_degree"
-        )
     # If all degrees are equal, the uniform rule is the maximum-degree rule.
     ends = adjacency.nonzero()
     larger = np.maximum(*(degrees[end] for end in ends)) if rule in ("metropolis", "given") else degrees.max()
@@ -98,7 +91,10 @@ def correction_step(
 
 def step_within_delay(training: Training, num_samples: int) -> float:
     """Return the beta that the delay of momentum allows on any graph, as `correction_step` derives it."""
-    delay = training.momentum / (1 - training.momentum) / max(training.steps_per_round(num_samples), 1)
+    num_steps = (
+        training.steps_per_round(num_samples) if training.local_epochs else training.fewest_local_steps
+    )
+    delay = training.momentum / (1 - training.momentum) / max(num_steps, 1)
     return 0.5 / max(delay, 1)
 
 

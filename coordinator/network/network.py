@@ -45,6 +45,7 @@ from protocol.radio.modulation import ROBUST, permitted
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.radio.rate import slowest_modulations
 from protocol.theory.fading_distributions import equally_likely_gains
+from protocol.topology.given import splits_weights
 from protocol.topology.places import Places, mean_snrs_vary
 from protocol.wire.frame import MODULATION_NUMBER
 
@@ -116,6 +117,14 @@ class Network:
         yield from self.measured.warnings if self.measured else ()
         yield from tolerance_warnings(experiment, self.rounds.most_heard if self.rounds else self.graph)
         yield from self.rounds.warnings() if self.rounds else ()
+        degrees_vary = (
+            experiment.graph.has_edges_by_round or experiment.graph.sleep_share or experiment.devices_leave
+        )
+        if experiment.has_uneven_weights and degrees_vary and not splits_weights(experiment):
+            yield (
+                "graph.weights = uniform: devices with more neighbours count more, so gossip does not "
+                "preserve the mean over all devices; graph.weights = metropolis does"
+            )
         if is_checked(experiment) and (W := self.fixed_matrix(experiment)) is not None:
             yield from limit_warnings(W, self.graph, experiment)
 

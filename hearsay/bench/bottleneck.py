@@ -149,7 +149,7 @@ def _diagnose(case: CaseRecord, experiment: Experiment, num_cores: int | None) -
         return _diagnose_sharing(f"waiting takes {takes}, mostly for the CPU, since", experiment, num_cores)
     remedies = [_less_often(experiment)]
     if num_cores is None and not experiment.overlap_steps:  # only a real link leaves the processor idle
-        override = f"aggregation.overlap_steps={experiment.training.nominal_local_steps}"
+        override = f"aggregation.overlap_steps={experiment.training.fewest_local_steps}"
         remedies.insert(0, _Remedy("set aggregation.overlap_steps to train meanwhile", override))
     return _Diagnosis(f"waiting takes {takes}, for other devices and their messages", remedies)
 

@@ -50,7 +50,7 @@ def plot(
             metavar="round|air_s|joules|bytes|tx_bytes|wall_s|SETTING",
             help="Horizontal axis: `round`, `air_s` (simulated time of the slowest device), `joules` (energy "
             "of all devices), `bytes` (passed to sockets by all devices), `tx_bytes` (transmitted by their "
-            "radios) or `wall_s` (wall-clock time). With a numeric setting, such as `radio.packet_loss`, "
+            "radios) or `wall_s` (wall-clock time). With a setting, such as `radio.packet_loss` or `method`, "
             "each run gives one point: its result.",
         ),
     ] = "round",
@@ -91,7 +91,7 @@ def plot(
         from protocol.experiment.files.fields import all_fields
 
         form = out.suffix.lower().removeprefix(".")
-        axes = [*X_COLUMNS, x] if x in all_fields() or "." in x else X_COLUMNS
+        axes = [*X_COLUMNS, x] if x in (*all_fields(), "method", "variant") or "." in x else X_COLUMNS
         for option, value, known in ("--x", x, axes), ("--width", width, SIZES_IN):
             if value not in known:
                 raise BadInput(f"{option} {value}: {nearest(value, known)}")

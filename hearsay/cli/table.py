@@ -16,7 +16,7 @@ def table(
         typer.Option(
             "--x",
             metavar="SETTING",
-            help="A numeric setting, such as `radio.snr_db`, whose values become the columns (default: a row "
+            help="A setting, such as `radio.snr_db`, whose values become the columns (default: a row "
             "for each condition).",
         ),
     ] = "",

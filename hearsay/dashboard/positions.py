@@ -18,7 +18,7 @@ class Positions:
     """Positions of all devices; ascending rounds are the fastest."""
 
     def __init__(self, experiment: Experiment, started: Started, replay: Replay | None) -> None:
-        self.moves = experiment.mobility.kind != "none"
+        self.moves = experiment.mobility.kind in ("random_waypoint", "trace")  # it runs no code of users
         self._starts_m = reached_m = np.array(started.positions_m)
         self._places = Places(experiment, replay) if self.moves else None
         if replay:

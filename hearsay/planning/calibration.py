@@ -121,7 +121,12 @@ def _calibration_experiment(experiment: Experiment, num_rounds: int) -> Experime
     table["budget"] = {}
     table["mobility"] = {}
     graph = experiment.graph  # a tree needs two-way links that stay, and a trace may be too short
-    if trace_key(experiment) or graph.has_edges_by_round or graph.sleep_share or graph.is_directed:
+    if (
+        trace_key(experiment)
+        or graph.has_edges_by_round
+        or graph.sleep_share
+        or experiment.has_one_way_weights
+    ):
         table["graph"] = {}
     table["log"] = {}
     table["runtime"] |= {"clock": "virtual", "site_files": "coordinator"}

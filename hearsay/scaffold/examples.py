@@ -12,7 +12,7 @@ SCRIPT_FILE = "train.py"
 SCRIPTS = {"script": (), "grpo": (), "flower": ("adapter.py", "client_app.py")}
 """The examples for `hearsay launch`, with the files that their script imports."""
 README = "README.md"
-STUDIES = {"paper": ("ours.py",), "p1": ("energy.toml",), "p2": ("loss.toml",)}
+STUDIES = {"paper": ("ours.py",), "personal": ("choose.py",), "p1": ("energy.toml",), "p2": ("loss.toml",)}
 """The examples with a README of commands, and their further files."""
 NOTEBOOK = "notebook"
 NOTEBOOK_FILE = EXAMPLES / "study.ipynb"

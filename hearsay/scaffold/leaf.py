@@ -23,7 +23,7 @@ _VARIANTS = """
 data.clients = 0
 devices = {clients}
 aggregation.participation = {participation:.6g}
-model.local = ["{last_layer}"]  # the last layer; change it with the model
+model.local = ["<last>"]
 
 [variants.Local]
 data.clients = 0
@@ -67,4 +67,4 @@ def variants(experiment: Experiment, described: Description) -> str:
     if clients > MAX_DEVICES:
         return ""
     participation = len(learners(experiment)) / num_clients(experiment, described)
-    return _VARIANTS.format(clients=clients, participation=participation, last_layer=described.last_layer)
+    return _VARIANTS.format(clients=clients, participation=participation)

@@ -268,16 +268,22 @@ class Corrector:
                 u.copy_(corrected)
 
 
-def steps_scale(training: Training, num_samples: int, interval_rounds: float = 1.0) -> float:
+def steps_scale(
+    training: Training, num_samples: int, interval_rounds: float = 1.0, device: int | None = None
+) -> float:
     """Return how far a constant gradient of 1 moves a device with so many samples between two exchanges."""
-    num_steps = max(training.steps_per_round(num_samples), 1)
+    num_steps = max(training.steps_per_round(num_samples, device), 1)
     if training.reset_momentum:
         return interval_rounds * training.learning_rate * step_weights(num_steps, training.momentum)
     return training.learning_rate * (interval_rounds * num_steps) / (1 - training.momentum)
 
 
 def create_corrector(
-    experiment: Experiment, beta: float, interval_rounds: float = 1.0, num_samples: int = 1
+    experiment: Experiment,
+    beta: float,
+    interval_rounds: float = 1.0,
+    num_samples: int = 1,
+    device: int | None = None,
 ) -> Corrector:
     """Return the corrector of a device; raises BadInput.
 
@@ -288,7 +294,7 @@ def create_corrector(
     settings = experiment.aggregation
     if settings.correction_scale == "common":
         num_samples = max(sizes_of(experiment), default=num_samples)
-    scale = steps_scale(training, num_samples, interval_rounds)
+    scale = steps_scale(training, num_samples, interval_rounds, device)
     if kind == "none":
         return Corrector(lambda: None, scale)
     if is_custom(kind):

@@ -11,11 +11,13 @@ import torch
 
 from node.aggregation.collective.final_average import FinalAverage
 from node.aggregation.duties import Duties
+from node.aggregation.methods.custom import CustomMethod
 from node.builtin.agent import Agent
 from node.builtin.agreed_data import AgreedData, load_agreed_data
 from node.builtin.conclusion import Conclusion
 from node.builtin.final_model import FinalModel
 from node.builtin.local_training import LocalTraining
+from node.builtin.method_evaluation import MethodEvaluation
 from node.builtin.round_records import RoundRecords
 from node.builtin.stand_in import StandInTraining
 from node.builtin.stop_scores import score_after_stop
@@ -299,6 +301,14 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
             learner.model.module,
             is_requested=experiment.resources.cuda_graphs == "always",
             on_queued=participant.averager.pass_turn,
+        )
+    if isinstance(method := participant.averager.aggregator.method, CustomMethod):
+        method.evaluator = MethodEvaluation(
+            trainer=learner.trainer,
+            averager=participant.averager,
+            batch_size=experiment.training.batch_size,
+            has_data=participant.welcome.device in learners(experiment),
+            is_private=experiment.privacy.is_on,
         )
     training = _create_training(participant, learner)
     final_model = _create_final_model(participant, learner, exchanging)

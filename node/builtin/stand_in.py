@@ -30,7 +30,7 @@ class StandInTraining(LocalTraining):
         client = drawn[self.device - first]
         samples = self.clients.read(self.clients.parts[client])
         self.trainer.stand_in(samples, self._weight(client), device=first + client, round_=round_)
-        work = work._replace(num_steps=self.experiment.training.steps_per_round(len(samples)))
+        work = work._replace(num_steps=self.experiment.training.steps_per_round(len(samples), self.device))
         return super().train(round_, work)._replace(client=client)
 
     def _weight(self, client: int) -> float:

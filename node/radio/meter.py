@@ -13,6 +13,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.link.access.medium_access import waiting_power_w
 from protocol.link.budgets.energy_ledger import Ledger
 from protocol.radio.hardware import hardware
+from protocol.theory.caps import Budget
 
 
 class Meter:
@@ -39,6 +40,9 @@ class Meter:
         """The costs of the current round."""
         self.spent_before_j = 0.0
         """The energy spent before the current round [J]."""
+        self._cycles_aside = 0.0
+        self.aside = Budget(energy_j=0.0, air_s=0.0)
+        """What plans must leave of the budgets for computing that is not known in advance."""
         self.battery = create_battery(experiment, device)
         """None unless the device harvests energy. node/rounds/features/recharging.py charges it."""
 
@@ -52,6 +56,8 @@ class Meter:
         }
         if self.overlap[1]:
             state["overlap"] = list(self.overlap)
+        if self._cycles_aside:
+            state["cycles_aside"] = self._cycles_aside
         return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -60,6 +66,7 @@ class Meter:
         self.pacer.restart(self.air_s)
         self.until_air_s, self.is_out_of_time = state["until_air_s"], state["is_out_of_time"]
         self.overlap = tuple(state.get("overlap", (0.0, 0)))
+        self.set_aside(state.get("cycles_aside", 0.0))
 
     @property
     def spent_j(self) -> float:
@@ -120,6 +127,23 @@ class Meter:
             end_air_s = max(self.air_s, end_air_s - min(exchange_air_s, share * (end_air_s - self.air_s)))
         self.advance_clock(end_air_s)
         return True
+
+    def set_aside(self, cycles: float) -> None:
+        """Raise `aside` to the cost of so many processor cycles."""
+        self._cycles_aside = max(self._cycles_aside, cycles)
+        self.aside = self._cost(self._cycles_aside)
+
+    def can_compute(self, cycles: float, reserved_j: float) -> bool:
+        """Return whether budgets and battery pay for some processor cycles, and for further energy."""
+        cost, own = self._cost(cycles), self.hardware
+        charge_j = self.battery.level_j - self.ledger.total_j if self.battery else inf
+        has_energy = cost.energy_j + reserved_j <= min(own.budget_j - self.spent_j, charge_j)
+        return has_energy and self.air_s + cost.air_s <= own.budget_air_s
+
+    def _cost(self, cycles: float) -> Budget:
+        own = self.hardware
+        air_s = own.compute_air_s(cycles)
+        return Budget(energy_j=own.compute_j(cycles) + own.idle_power_w * air_s, air_s=air_s)
 
     def record_overlap(self, exchange_air_s: float, num_steps: int) -> None:
         """Record that so many of the next local steps have run during an exchange of this duration."""

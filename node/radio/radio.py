@@ -178,7 +178,7 @@ class DeviceRadio:
         """What a policy may learn of this device alone."""
         assert self.policy is not None
         battery, spent_j = self.meter.battery, self.meter.spent_j
-        battery_j = battery.level_j if battery else inf
+        battery_j = max(battery.level_j - self.meter.aside.energy_j, 0.0) if battery else inf
         left_j = min(self.hardware.budget_j - spent_j, battery_j)
         return self.policy.trained._replace(energy_left_j=left_j, energy_spent_j=spent_j, battery_j=battery_j)
 

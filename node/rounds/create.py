@@ -95,7 +95,9 @@ def create_averager(
         # When a device dies, the others keep their control variates: the server leaves out those of the dead.
         corrector = Corrector(lambda: scaffold, 1.0)
     else:
-        corrector = create_corrector(experiment, start.correction_step, part.interval_rounds, num_samples)
+        corrector = create_corrector(
+            experiment, start.correction_step, part.interval_rounds, num_samples, device
+        )
     share = 1
     if num_servers := experiment.aggregation.num_servers:  # other weights have scaled the updates already
         share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0

@@ -305,4 +305,7 @@ class Planner:
         return number if self._terms.averages_plain_steps else 1 / number
 
     def _left(self) -> Budget:
-        return self._radio.hardware.budget.minus(self._radio.meter.spent_j, self._radio.meter.air_s)
+        meter = self._radio.meter
+        return self._radio.hardware.budget.minus(
+            meter.spent_j + meter.aside.energy_j, meter.air_s + meter.aside.air_s
+        )

@@ -45,7 +45,7 @@ class AllRows:
         seed = sub_seed(experiment.seed, Purpose.VALIDATION, a=1 + welcome.device)
         seed_generators(seed)  # so that a resumed run has the same dropout
         torch.cuda.manual_seed_all(seed)
-        self._num_steps = training.steps_per_round(len(share.all_rows))
+        self._num_steps = training.steps_per_round(len(share.all_rows), welcome.device)
         self._trainer = Trainer(
             model,
             replace(share, train=share.all_rows, validation=None),

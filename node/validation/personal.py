@@ -215,7 +215,9 @@ class PersonalModels:
         # A model that overfits at once has a higher loss than a random one, but is the better baseline.
         best_loss = inf if is_untrained else trainer.validate()[0]
         for rounds_done in range(1, num_rounds + 1):
-            trainer.local_sgd(training.steps_per_round(len(self._share.train)), round_=rounds_done - 1)
+            trainer.local_sgd(
+                training.steps_per_round(len(self._share.train), device), round_=rounds_done - 1
+            )
             attend()
             if not experiment.validation.is_due(rounds_done, num_rounds):
                 continue

@@ -14,6 +14,8 @@ from node.learning.inputs import Inputs, map_tensors
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.label_scaling import with_label_scaling
 from node.learning.model.own_scaling import NAMES as OWN_SCALING
+from node.learning.source import subset
+from node.learning.task import Samples
 from node.workloads.data.datasets import forget_data, is_local, open_all, open_data
 from node.workloads.models.build import build
 from node.workloads.models.loading import average_, load_model_
@@ -22,7 +24,7 @@ from node.workloads.pretrained.build import build_pretrained
 from node.workloads.tasks import create_task
 from protocol.components.loader import change_folder, check_options
 from protocol.data.schema import Schema
-from protocol.data.stored import read_schema, with_dictionary
+from protocol.data.stored import as_decoded, read_data, read_schema, with_dictionary
 from protocol.errors import BadInput
 from protocol.experiment.checks.script import require_known_model
 from protocol.experiment.experiment import Experiment
@@ -198,6 +200,23 @@ def load_of_run(experiment: Experiment, folder: Path, device: Which) -> nn.Modul
         average_(module, {folder / run_files.parameters_file(one): device[one] for one in device})
         return module
     return load_trained(experiment, folder / run_files.parameters_file(device))
+
+
+def load_test_samples(experiment: Experiment, folder: Path, device: int) -> Samples:
+    """Return the test samples on which a device of a stored run was scored; raises BadInput."""
+    require_known_model(experiment, folder)
+    schema, stored = schema_of_run(experiment, folder), read_data(folder)
+    experiment = as_decoded(with_existing_folder(experiment, folder), stored)
+    with chdir("."):
+        find_custom_components(experiment)
+        forget_data()
+        data = open_data(experiment, create_task(experiment.task).label_kind, device)
+        if stored and stored.fingerprint(device) not in ("", data.summary.fingerprint):
+            raise BadInput(f"{folder}: the data of device {device} have changed since the run; restore them")
+        share = data.share(schema)
+        if share.owners and not experiment.data.clients:
+            return subset(share.test, share.owners.rows[device]).whole()
+        return share.test.whole()
 
 
 def final_rounds_warnings(experiment: Experiment, folder: Path, device: Which) -> tuple[str, ...]:

@@ -140,7 +140,7 @@ def call(
     key: the setting that names it. twin: as in `load`. Raises BadInput for an option that is missing.
     """
     bound = bind(key, name, given, options, twin=twin)
-    with _on_coordinator(key, name):
+    with on_coordinator(key, name):
         return bound()
 
 
@@ -300,7 +300,7 @@ def load(key: str, name: str, *, twin: bool = False) -> Callable[..., object]:
     twin: take it from a second import of the module, which stands for that of another process.
     """
     path, _, function = name.rpartition(":")
-    with _on_coordinator(key, name):
+    with on_coordinator(key, name):
         # A worker holds samples once, and models and tasks are copied for each call.
         is_copied = path.endswith(SUFFIX) and key not in (*ARGUMENTS, "data.partition")
         module = _module_of_device(path) if is_copied else _module(path)
@@ -409,7 +409,7 @@ def called_by_coordinator(folder: str) -> Iterator[None]:
 
 
 @contextmanager
-def _on_coordinator(key: str, name: str) -> Iterator[None]:
+def on_coordinator(key: str, name: str) -> Iterator[None]:
     """Prepare the coordinator for code of a user, as `called_by_coordinator` says; do nothing on devices."""
     folder = _coordinator_folder.get()
     if folder is None:

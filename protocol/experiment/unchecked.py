@@ -123,6 +123,15 @@ class UncheckedExperiment(Section):
         return at_end or self.has_script or self.validation.is_on or self.aggregation.is_secure
 
     @property
+    def has_own_test_mix(self) -> bool:
+        """Whether the rows of a common test set are dealt out to the devices, if the labels are classes."""
+        data = self.data
+        may_have_classes = self.task.kind == "classification" or is_custom(self.task.kind)
+        if self.has_site_data or data.partition == "groups" or not may_have_classes:
+            return False
+        return data.test_mix == "own" or (data.test_mix == "auto" and bool(self.model.local))
+
+    @property
     def scores_clients_centrally(self) -> bool:
         """Whether servers have the model of each client, and so can score it on common data."""
         return bool(self.data.clients) or (self.aggregation.num_servers > 0 and not self.model.local)
@@ -281,10 +290,23 @@ class UncheckedExperiment(Section):
         return is_custom(self.policy.kind) or self.budget.recharges
 
     @property
+    def has_uneven_weights(self) -> bool:
+        """Whether devices take the plain mean of neighbourhoods whose sizes may differ."""
+        graph = self.graph
+        is_even = (graph.is_regular and not self.devices_leave) or graph.kind == "random_pairs"
+        is_uneven = graph.weights == "uniform" and not (is_even or graph.is_directed or self.devices <= 2)
+        return is_uneven and self.aggregation.is_peer_to_peer
+
+    @property
+    def has_one_way_weights(self) -> bool:
+        """Whether the two directions of a link may have different mixing weights."""
+        return self.graph.is_directed or self.has_uneven_weights
+
+    @property
     def links_change(self) -> bool:
         """Whether neighbours may depend on the round; protocol/topology/ then has them."""
         changes = self.graph.has_edges_by_round or self.graph.sleep_share > 0 or self.devices_leave
-        changes |= self.graph.is_directed  # only the rows of a round have one-way links
+        changes |= self.has_one_way_weights  # only the rows of a round can hold them
         changes |= self.has_decisions and not self.has_step_policy
         return changes and self.aggregation.is_peer_to_peer
 

@@ -118,18 +118,19 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
         Hardware(
             cpu_hz=cpu_hz,
             cycles_per_sample=cycles_per_sample,
-            switched_capacitance=switched_capacitance,
+            switched_capacitance=kappa,
             tx_power_dbm=tx_power_dbm,
             rx_power_w=device.rx_power_w,
             idle_power_w=device.idle_power_w,
             batch_size=training.gradients_per_step * size / ceil(size / training.batch_size) if size else 1,
-            local_steps=training.steps_per_round(size) if size else 0,
+            local_steps=training.steps_per_round(size, index) if size else 0,
             budget_j=share_j if budget.recharges else min(joules, share_j),
             budget_air_s=min(seconds, budget.run_seconds),
             tx_circuit_power_w=circuit_w,
             amplifier_efficiency=device.amplifier_efficiency if experiment.radio.kind == "digital" else 1.0,
         )
-        for cpu_hz, cycles_per_sample, switched_capacitance, tx_power_dbm, joules, seconds, size in zip(
+        for index, cpu_hz, cycles_per_sample, kappa, tx_power_dbm, joules, seconds, size in zip(
+            range(num_devices),
             of_each(device.cpu_hz, Drawn.CPU_HZ),
             of_each(cycles, Drawn.CYCLES_PER_SAMPLE),
             of_each(device.switched_capacitance, Drawn.SWITCHED_CAPACITANCE),

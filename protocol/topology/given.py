@@ -31,7 +31,7 @@ _EXPECTED = "expected a networkx graph with weights, a list of edges (a, b, weig
 
 def splits_weights(experiment: Experiment) -> bool:
     """Say whether the weights that a device sends sum to 1, as in push-sum on directed links."""
-    return experiment.aggregation.method_spec.sends_shares and experiment.graph.is_directed
+    return experiment.aggregation.method_spec.sends_shares and experiment.has_one_way_weights
 
 
 def weighted_edges(

@@ -28,7 +28,7 @@ class Places:
     def __init__(self, experiment: Experiment, replay: Replay | None = None, *, num_kept: int = 1) -> None:
         """Take the positions from replay if the experiment has a trace; keep those of num_kept rounds."""
         area_m, seed, mobility = experiment.graph.area_m, experiment.seed, experiment.mobility
-        self._tracks = Tracks(replay, experiment.devices) if replay and mobility.kind == "trace" else None
+        self._tracks = Tracks(replay, experiment.devices) if replay and replay.waypoints else None
         self._kept_m = lru_cache(num_kept)(self._find_m)
         self._places_m = (
             self._tracks.places_m(0) if self._tracks else first_places_m(area_m, experiment.devices, seed)

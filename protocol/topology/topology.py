@@ -77,27 +77,26 @@ class Topology:
         if isinstance(self.source, RandomPairs):  # drawn in each round, and every rule gives the weight 1/2
             return Links.of_matching(ends[kept], awake)
         senders, receivers = ends[kept].T
-        weights = self._weights(senders, receivers) if given is None else given[kept]
         if are_mutual := not self._experiment.graph.is_directed:
             senders, receivers = np.concatenate((senders, receivers)), np.concatenate((receivers, senders))
-            weights = np.concatenate((weights, weights))
+        weights = self._weights(senders, receivers) if given is None else np.tile(given[kept], 1 + are_mutual)
         order = np.argsort(senders * len(awake) + receivers)
         return Links(senders[order], receivers[order], weights[order], awake, are_mutual)
 
     def _weights(self, a: Ints, b: Ints) -> Floats:
-        """Return the weight of each edge; the rules of fixed graphs hold for the degrees of the round.
+        """Return the weight of each link from a to b; the rules of fixed graphs hold for the round's degrees.
 
-        In a directed graph a receiver takes the mean of itself and all that it hears. With push-sum a sender
-        splits what it has equally between itself and its receivers instead.
+        In a directed graph, or with uniform weights, a receiver takes the mean of itself and all that it
+        hears. With push-sum a sender splits what it has equally between itself and its receivers instead.
         """
         experiment = self._experiment
         sent, heard = (np.bincount(ends, minlength=experiment.devices) for ends in (a, b))
-        if experiment.graph.is_directed:
+        if experiment.has_one_way_weights:
             degrees = sent[a] if experiment.aggregation.method_spec.sends_shares else heard[b]
         elif experiment.graph.weights == "metropolis":
-            degrees = np.maximum((sent + heard)[a], (sent + heard)[b])
+            degrees = np.maximum(heard[a], heard[b])
         else:
-            degrees = np.full(len(a), (sent + heard).max())
+            degrees = np.full(len(a), heard.max())
         weights: Floats = 1 / (1.0 + degrees)
         return weights
 

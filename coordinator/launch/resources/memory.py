@@ -121,8 +121,8 @@ def require_memory_for_trace(experiment: Experiment) -> None:
     if needed := experiment.devices * trace_bytes(experiment):
         require_free_memory(
             needed,
-            f"{trace_key(experiment)}: each of the {experiment.devices} devices receives the whole trace, "
-            "and the copies",
+            f"{trace_key(experiment) or 'mobility.kind'}: each of the {experiment.devices} devices "
+            "receives the whole trace, and the copies",
             "use fewer rounds, fewer devices (trace.devices), or a trace with fewer rows",
         )
 

@@ -36,7 +36,7 @@ _ALLOW = "or set training.allow_divergence = true"
 def is_checked(experiment: Experiment) -> bool:
     """Say whether gossip uses weights or directions of the user that no rule makes convergent."""
     graph = experiment.graph
-    is_custom = graph.weights == "given" or (graph.is_directed and not graph.has_edges_by_round)
+    is_custom = graph.weights == "given" or (experiment.has_one_way_weights and not graph.has_edges_by_round)
     return is_custom and experiment.aggregation.kind in ("gossip", "auto")
 
 

@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
 import numpy as np
-from matplotlib import rc_context, rcdefaults
+from matplotlib import rc_context, rcdefaults, rcParams
 from matplotlib.axes import Axes
+from matplotlib.axis import Axis
 from matplotlib.figure import Figure
 from matplotlib.patches import StepPatch
-from matplotlib.ticker import LogLocator, MaxNLocator, NullFormatter, NullLocator
+from matplotlib.ticker import Formatter, LogLocator, MaxNLocator, NullFormatter, NullLocator
 from numpy.typing import ArrayLike
 
 from protocol.arrays import Floats
@@ -29,10 +30,36 @@ UNDATED = {"pdf": {"CreationDate": None}, "svg": {"Date": None}}
 # An activity has the same colour in all panels.
 COMPUTING, SENDING, RECEIVING, WAITING, SLOT_WAIT = "#0072B2", "#D55E00", "#E69F00", "#DDDDDD", "#F0E442"
 INK, PALE, RED = "#333333", "#777777", "#C00000"
-PLAIN = "{x:g}"
-"""Format of the label of a tick, as in 0.01 or 100."""
 MAX_GAPS = 64
 """Most bars that have gaps between them."""
+
+
+class OneNotation(Formatter):
+    """Labels all ticks of an axis plainly, as in 0.01 or 100, or all with a power of ten."""
+
+    _has_powers = False
+
+    def set_locs(self, locs: list[float]) -> None:
+        """Choose the notation by the ticks that are visible."""
+        low, high = sorted(self.axis.get_view_interval()) if self.axis else (-np.inf, np.inf)
+        self._has_powers = any("e" in f"{tick:g}" for tick in locs if low <= tick <= high)
+
+    def __call__(self, x: float, pos: int | None = None) -> str:
+        """Return the label of one tick."""
+        if not (x and self._has_powers):
+            return f"{x:g}"
+        factor, power = f"{x:e}".split("e")
+        if not rcParams["text.parse_math"]:
+            return f"{float(factor):g}e{int(power)}"
+        return rf"$\mathdefault{{{float(factor):g}\times10^{{{int(power)}}}}}$".replace(r"{1\times", "{")
+
+
+def label_log_axis(axis: Axis) -> None:
+    """Give a logarithmic axis ticks at round numbers, and one notation for them."""
+    low, high = axis.get_view_interval()
+    axis.set_major_locator(LogLocator(subs=(1.0,) if high > 100 * low else (1.0, 2.0, 3.0, 5.0)))
+    axis.set_major_formatter(OneNotation())
+    axis.set_minor_formatter(NullFormatter())
 
 
 @contextmanager
@@ -96,11 +123,7 @@ def log_scale_if_wide(axes: Axes, values: Floats, *, from_zero: bool = True) -> 
             axes.set_ylim(bottom=0)
         return
     axes.set_yscale("log")
-    low, high = axes.get_ylim()
-    subs = (1.0,) if high > 100 * low else (1.0, 2.0, 3.0, 5.0)
-    axes.yaxis.set_major_locator(LogLocator(subs=subs))
-    axes.yaxis.set_major_formatter(PLAIN)
-    axes.yaxis.set_minor_formatter(NullFormatter())
+    label_log_axis(axes.yaxis)
 
 
 def ticks_at(axes: Axes, x: Iterable[float], *, log: bool = False) -> None:
@@ -109,7 +132,7 @@ def ticks_at(axes: Axes, x: Iterable[float], *, log: bool = False) -> None:
         axes.set_xscale("log")
         axes.xaxis.set_minor_locator(NullLocator())
     axes.set_xticks(sorted(set(x)))
-    axes.xaxis.set_major_formatter(PLAIN)
+    axes.xaxis.set_major_formatter(OneNotation())
 
 
 def label_rows(axes: Axes, labels: Sequence[str]) -> Floats:

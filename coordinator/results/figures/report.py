@@ -22,13 +22,13 @@ from coordinator.results.figures.drawing import (
     COMPUTING,
     INK,
     PALE,
-    PLAIN,
     RECEIVING,
     RED,
     SENDING,
     SLOT_WAIT,
     WAITING,
     Dash,
+    OneNotation,
     default_style,
     draw_means,
     dress,
@@ -283,7 +283,7 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
         )
     axes.set_ylim(bottom_percent, 150)  # first, or matplotlib warns if no link has a loss
     axes.set_yscale("log")
-    axes.yaxis.set_major_formatter(PLAIN)
+    axes.yaxis.set_major_formatter(OneNotation())
     # Markers can lie anywhere in the panel: those of a weak radio fill its upper edge.
     axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.15), frameon=False, fontsize=8, labelspacing=0.3)
 

@@ -258,7 +258,8 @@ def _without_effect(run: History, experiment: Experiment, separation: Separation
     # A tree that is cut passes values on without returning a mean, and Krum may always choose the same model.
     if (aggregation.is_scheduled or aggregation.rule == "krum") and (separation.cuts or not is_general):
         return
-    if not unchanged:
+    may_choose_nobody = experiment.has_own_test_mix and is_custom(aggregation.method) and not is_general
+    if not unchanged or may_choose_nobody:
         return
     settings = {
         f"aggregation.{name}": getattr(aggregation, name) for name in ("method", "rule", "correction")

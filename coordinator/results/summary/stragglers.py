@@ -93,7 +93,7 @@ def stragglers_of(run: History, experiment: Experiment, waiting: Waiting | None)
     because it was sampled more often, slept less, or stood in for larger clients.
     """
     samples = enumerate(run.started.num_samples)
-    steps = {d: experiment.training.steps_per_round(n) for d, n in samples if run.devices[d].local_steps}
+    steps = {d: experiment.training.steps_per_round(n, d) for d, n in samples if run.devices[d].local_steps}
     simulated = _slow_in_simulation(run, experiment, steps)
     findings = []
     if simulated:

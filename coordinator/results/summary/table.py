@@ -75,8 +75,8 @@ def summary_table(summary: SummaryFields) -> Table:
     notes = [f"{name}: {_CONDITIONS[name]}" for name in summary.compare if name in _CONDITIONS]
     if "isolated" in summary.compare and summary.has_local_tests:
         notes.append(
-            "each device is tested only on its own data, which favours isolated devices; "
-            "data.test_file gives them a common test set"
+            "each device is tested only on data like its own, which favours isolated devices; "
+            "data.test_file gives sites a common test set"
         )
     if "isolated" in summary.compare and summary.base_stations > summary.compare["isolated"].base_stations:
         notes.append(

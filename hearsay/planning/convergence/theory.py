@@ -53,6 +53,8 @@ def plan_theory(setting: Setting, tables: tuple[PacketErrorTable, ...], *, sourc
     elif training.local_epochs:
         constants = None
         unknown = f"training.local_epochs = {training.local_epochs}: the bounds only cover local_steps"
+    elif training.lists_steps:
+        constants, unknown = None, "training.local_steps: the bounds only cover one number for all devices"
     elif training.local_steps == 0:
         constants, unknown = None, "training.local_steps = 0: no device trains"
     elif setting.experiment.radio.kind == "analog" and setting.experiment.radio.analog.payload != "models":

@@ -1,11 +1,11 @@
-"""Places the runs of a figure or a table along `--x`, if that names a numeric setting."""
+"""Places the runs of a figure or a table along `--x`, if that names a setting."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
+from coordinator.results.summary.choices import Value
 from hearsay.sweeps.analysis.study_runs import StudyRun
 from hearsay.sweeps.points.axes import SEED
-from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput
 
 
@@ -13,7 +13,7 @@ def place_runs(runs: Sequence[StudyRun], x: str) -> tuple[list[StudyRun], list[s
     """Return each run at each value of the setting `x` for which it stands, and notes for a caption.
 
     A run on which the setting has no effect, such as an ideal radio over the SNR, stands for all values that
-    the others have. Raises BadInput if a value is not a number, or if the setting affects no run.
+    the others have. Raises BadInput if a run lacks the setting, or if it affects no run.
     """
     unaffected = {run: reason for run in runs if (reason := run.why_unused(x))}
     places = {
@@ -22,8 +22,10 @@ def place_runs(runs: Sequence[StudyRun], x: str) -> tuple[list[StudyRun], list[s
     if not places:
         raise BadInput(f"--x {x}: name a setting that the runs vary; {next(iter(unaffected.values()))}")
     for run in places:
-        if run.settings:
-            _check_number(run, x)
+        if run.settings and run.value(x) is None:
+            raise BadInput(
+                f"--x {x}: the run {run.folder} has no such setting; name another, or leave out --x"
+            )
     values = list(dict.fromkeys(run.value(x) for run in places))
     places |= dict.fromkeys(unaffected, values)
 
@@ -37,11 +39,20 @@ def place_runs(runs: Sequence[StudyRun], x: str) -> tuple[list[StudyRun], list[s
     return placed, [f"runs on which {x} has no effect are repeated at each value"] if unaffected else []
 
 
-def _check_number(run: StudyRun, x: str) -> None:
-    value = run.value(x)
-    if not isinstance(value, int | float) or isinstance(value, bool):
-        found = "no such setting" if value is None else f"the value {label(value)}"
-        raise BadInput(f"--x {x}: the run {run.folder} has {found}; name a numeric setting, or leave out --x")
+def axis_places(runs: Sequence[StudyRun], x: str) -> dict[Value, float]:
+    """Return the place of each value of a setting on an axis, in ascending order.
+
+    Numbers stand for themselves. If any value is a word, all are placed at 0, 1, … in the order of the runs.
+    """
+    values = list(dict.fromkeys(value for run in runs if (value := run.value(x)) is not None))
+    if has_words(values):
+        return {value: float(number) for number, value in enumerate(values)}
+    return {value: float(value) for value in sorted(values, key=float)}
+
+
+def has_words(values: Iterable[Value]) -> bool:
+    """Return whether some values of a setting are no numbers."""
+    return any(isinstance(value, str | bool) for value in values)
 
 
 def _condition(run: StudyRun) -> tuple[object, ...]:

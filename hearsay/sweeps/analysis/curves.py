@@ -14,23 +14,26 @@ from coordinator.results.history.history import LOSS, MEAN_MODEL, History, histo
 from coordinator.results.history.thinning import keep_last
 from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Thinned
+from coordinator.results.summary.choices import Value
 from coordinator.results.summary.summary import Summary
-from hearsay.sweeps.analysis.axis import place_runs
+from hearsay.sweeps.analysis.axis import axis_places, place_runs
 from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve, mean_per_evaluation
 from hearsay.sweeps.analysis.frames import runs_in
-from hearsay.sweeps.analysis.grouping import colour_numbers, group_runs
+from hearsay.sweeps.analysis.grouping import colour_numbers, dash_numbers, group_runs
 from hearsay.sweeps.analysis.labels import Renames, label_groups, renamed
 from hearsay.sweeps.analysis.notes import (
     by_curves,
     choice_notes,
     fault_notes,
     faults_of,
+    require_one_scoring,
     run_notes,
     scored_model,
     sweep_notes,
 )
 from hearsay.sweeps.analysis.study_runs import StudyRun, read_study_runs
 from hearsay.sweeps.points.axes import SEED
+from hearsay.sweeps.points.grid import label
 from hearsay.sweeps.points.totals import earlier_summaries
 from protocol.errors import BadInput, nearest
 from protocol.experiment.files.variants import KEY as VARIANT
@@ -95,6 +98,10 @@ class Curves:
     """The same for the score that counts for a target."""
     colours: Mapping[str, int] = field(default_factory=dict)
     """The number of each curve's colour, by label."""
+    dashes: Mapping[str, int] = field(default_factory=dict)
+    """The number of each curve's dashes and markers, by label, if curves share colours."""
+    x_values: Mapping[Value, float] = field(default_factory=dict)
+    """If x is a setting: its values in ascending order, each with its place on the axis."""
 
 
 def read_curves(
@@ -102,7 +109,7 @@ def read_curves(
 ) -> Curves:
     """Read the curves of runs and sweeps; raises BadInput.
 
-    x: one of X_COLUMNS; with a numeric setting or an empty text, each run gives one point, its result.
+    x: one of X_COLUMNS; with a setting or an empty text, each run gives one point, its result.
     y: a metric of the task, "loss", "consensus", another column of `rounds` or one of TOTALS; empty for the
     score; "score_mean" for the mean score of the devices, even in runs that evaluate the averaged model.
     band: one of BANDS. Except with "device", a metric is that of the averaged model in runs that have it.
@@ -116,12 +123,14 @@ def read_curves(
         raise BadInput("--band device: all devices share one consensus distance; use --band seed")
     runs = read_study_runs([run for folder in folders for run in runs_in(folder)], names)
     notes = [*sweep_notes(runs), *run_notes(runs)]
+    x_values: dict[Value, float] = {}
     if x and x not in X_COLUMNS:
         known = {key for run in runs for key in (*run.axes, *run.settings)}
         if x not in known:
             raise BadInput(f"--x {x}: {nearest(x, [*X_COLUMNS, *known])}")
         runs, axis_notes = place_runs(runs, x)
         notes += axis_notes
+        x_values = axis_places(runs, x)
     groups = group_runs(runs, x)
     title, texts, unnamed = label_groups(groups, labels)
     errors = {CONSENSUS, *ERRORS}
@@ -134,12 +143,13 @@ def read_curves(
     rows = []
     for name, group in zip(texts, groups, strict=True):
         seeds = []
-        variant = renamed(str(group.axes[VARIANT]), labels) if VARIANT in group.axes else name
         repeats = Counter((run.value(x), run.value(SEED)) for run in group.runs if run.settings)
         for run in group.runs:
             if not run.settings:
                 seeds.append(Seed(run, None, faults_of(run, None)))
                 continue
+            variant = renamed(str(run.axes[VARIANT]), labels) if VARIANT in run.axes else name
+            variant = variant or label(run.value(x) or "")  # the only curve has no name
             log = history(read_events(run.folder))
             score = log.started.score
             y = y or frames.metric_column(score.name)
@@ -154,8 +164,9 @@ def read_curves(
             target_models.append((variant, scored_model(run, progress)))
             named_runs.append((variant, run))
             stored = _stored_results(run.summary).get(shown)
+            place = 0.0 if (value := run.value(x)) is None else x_values.get(value, 0.0)
             if y in TOTALS and (y in X_COLUMNS or y not in frames.rounds(log)):  # unless a component logs it
-                trace = _total(run, x, y, band)
+                trace = _total(run, place, x, y, band)
                 result = _AT_END if y in TAILS else "totals of each run"
             elif x in X_COLUMNS:
                 trace = _after_earlier_stages(_trace(log, x, shown), run.folder, x, y, of_devices=of_devices)
@@ -165,10 +176,12 @@ def read_curves(
                     trace.over_devices[0, -1] = last
                     trace = replace(trace, is_final=True)
             else:
-                trace, result = _result(log, float(run.value(x) or 0), shown, stored)
+                trace, result = _result(log, place, shown, stored)
             repeated = ["same seed as another run"] if repeats[run.value(x), run.value(SEED)] > 1 else []
             seeds.append(Seed(run, trace, [*faults_of(run, log), *repeated]))
         rows.append((name, seeds))
+    if models or y in TAILS:
+        require_one_scoring(runs)
     y = min(columns) if len(columns) == 1 else y
     traces = [(name, [seed.trace for seed in seeds if seed.trace]) for name, seeds in rows]
     curves = [_curve(name, found, x, band) for name, found in traces if found]
@@ -186,8 +199,23 @@ def read_curves(
     faults = fault_notes([(seed.run, seed.faults) for _, seeds in rows for seed in seeds])
     is_error = y in errors or y.endswith("loss")
     colours = colour_numbers(groups, texts)
+    dashes = dash_numbers(groups, texts)
     return Curves(
-        x, y, band, title, is_error, curves, notes, faults, rows, result, models, target_models, colours
+        x,
+        y,
+        band,
+        title,
+        is_error,
+        curves,
+        notes,
+        faults,
+        rows,
+        result,
+        models,
+        target_models,
+        colours,
+        dashes,
+        x_values,
     )
 
 
@@ -220,7 +248,7 @@ def _stored_results(summary: Summary | None) -> dict[str, float | None]:
     }
 
 
-def _total(run: StudyRun, x: str, y: str, band: str) -> Trace:
+def _total(run: StudyRun, place: float, x: str, y: str, band: str) -> Trace:
     """Return one point for a run: one of TOTALS. Raises BadInput."""
     if x in X_COLUMNS or band == "device":
         raise BadInput(
@@ -230,7 +258,7 @@ def _total(run: StudyRun, x: str, y: str, band: str) -> Trace:
     if total is None:
         needed = "finished with release 0.11 or later" if y in TAILS else "ended, with simulated time"
         raise BadInput(f"--y {y}: {run.folder} has no such total; name runs that have {needed}")
-    return Trace(np.array([float(run.value(x) or 0)]), np.full((3, 1), total))
+    return Trace(np.array([place]), np.full((3, 1), total))
 
 
 def _progress_column(run: History, column: str) -> str:

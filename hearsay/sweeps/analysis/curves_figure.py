@@ -10,29 +10,32 @@ from matplotlib import rc_context
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.rcsetup import cycler
-from matplotlib.ticker import MaxNLocator
+from matplotlib.ticker import EngFormatter, MaxNLocator
 
 from coordinator.results.figures.drawing import (
     COLOURS,
-    PLAIN,
     default_style,
     draw_means,
+    label_log_axis,
     line_style,
     log_scale_if_wide,
     save_whole,
 )
+from hearsay.sweeps.analysis.axis import has_words
 from hearsay.sweeps.analysis.bands import SeedCurve
 from hearsay.sweeps.analysis.curves import X_COLUMNS, Curves
-from hearsay.sweeps.analysis.figure import mark_points
-from hearsay.sweeps.analysis.headings import X_LABELS, column_heading, heading
+from hearsay.sweeps.analysis.figure import beside, label_with_words, mark_points
+from hearsay.sweeps.analysis.headings import X_LABELS, heading, y_heading
 from hearsay.sweeps.analysis.notes import by_curves
 from hearsay.sweeps.analysis.quantities import interval_note
+from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput
 from protocol.experiment.files.explain import title_of
 from protocol.wording import MARK
 
 SIZES_IN = {"column": (3.5, 2.1), "page": (7.16, 2.4)}
 """Width, and height without legend, in inches; the widths are those of IEEE journals."""
+BYTE_COLUMNS = ("bytes", "bytes_sent", "tx_bytes")
 FORMATS = ("pdf", "svg", "png")
 MAX_CURVES = 2 * len(COLOURS)
 """Curves of one colour differ in both dashes and markers."""
@@ -74,8 +77,11 @@ def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     figure = Figure(dpi=300, layout="constrained")
     axes = _fill(figure, found, width)
     if log_x:
+        if has_words(found.x_values):
+            raise BadInput(f"--log-x: {found.x} has words as values; leave out --log-x")
         axes.set_xscale("log")
-        axes.xaxis.set_major_formatter(PLAIN)
+        label_log_axis(axes.xaxis)
+        _label_bytes(axes, found)
     save_whole(figure, path)
 
 
@@ -86,6 +92,7 @@ def draw_on(axes: Axes | None, found: Curves) -> Axes:
 
         return _fill(pyplot.figure(layout="constrained"), found, "column")
     _draw_curves(axes, found)
+    _label_bytes(axes, found)
     if any(curve.label for curve in found.curves):
         axes.legend(title=_as_text(heading(found.title)), frameon=False, handlelength=2.8)
     return axes
@@ -100,6 +107,7 @@ def _fill(figure: Figure, found: Curves, width: str) -> Axes:
     axes = figure.subplots()
     _draw_curves(axes, found)
     _scale(axes, found)
+    _label_bytes(axes, found)
     if any(curve.label for curve in found.curves):
         _add_legend(figure, axes, found)
     return axes
@@ -144,21 +152,27 @@ def _draw_curves(axes: Axes, found: Curves) -> None:
     if not any(np.isfinite(curve.mean).any() for curve in found.curves):
         raise BadInput(f"--y {found.y}: every point has a run that diverged; try --x round, or another --y")
     axes.set_xlabel(_as_text(X_LABELS[found.x] if found.x in X_COLUMNS else heading(title_of(found.x))))
-    axes.set_ylabel(_as_text(column_heading(found.y, is_metric=bool(found.models))))
-    if axes.get_xscale() == "linear" and all((curve.x == curve.x.round()).all() for curve in found.curves):
+    axes.set_ylabel(_as_text(y_heading(found)))
+    if is_over_words := has_words(found.x_values):
+        label_with_words(axes, [_as_text(label(value)) for value in found.x_values])
+    elif axes.get_xscale() == "linear" and all((curve.x == curve.x.round()).all() for curve in found.curves):
         axes.xaxis.set_major_locator(MaxNLocator("auto", steps=[1, 2, 5, 10], integer=True, min_n_ticks=1))
-    earlier = Counter[int]()
+    taken = set[tuple[int, int]]()
     for place, curve in enumerate(found.curves):
         first = found.colours.get(curve.label, place)
-        number = first + earlier[first]  # curves of one variant differ in dashes and markers
-        earlier[first] += 1
+        number = found.dashes.get(curve.label, first)
+        while (first, number) in taken:  # curves of one colour must differ in dashes and markers
+            number += 1
+        taken.add((first, number))
         style = {**line_style(number, first), "linewidth": 1.1, "markersize": 3.2}
         style["markevery"] = (0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None
-        draw_means(
-            axes, curve.x, curve.mean, (curve.low, curve.high), style | {"label": _label(found, curve)}
+        style |= {"label": _label(found, curve)} | (
+            {"linestyle": "none", "markevery": None} if is_over_words else {}
         )
+        x = curve.x + is_over_words * beside(place, len(found.curves))
+        draw_means(axes, x, curve.mean, (curve.low, curve.high), style, bars=is_over_words)
         is_marked = np.isin(curve.x, _marked_places(found, curve))
-        mark_points(axes, curve.x[is_marked], curve.mean[is_marked], style["color"])
+        mark_points(axes, x[is_marked], curve.mean[is_marked], style["color"])
 
 
 def _marked_places(found: Curves, curve: SeedCurve) -> list[float]:
@@ -166,7 +180,9 @@ def _marked_places(found: Curves, curve: SeedCurve) -> list[float]:
     faulty = [seed.run for seed in dict(found.rows).get(curve.label, ()) if seed.faults]
     if found.x in X_COLUMNS:
         return list(curve.x[-1:]) if faulty else []
-    return [float(run.value(found.x) or 0) for run in faulty]
+    return [
+        place for value, place in found.x_values.items() if any(run.value(found.x) == value for run in faulty)
+    ]
 
 
 def _label(found: Curves, curve: SeedCurve) -> str:
@@ -192,6 +208,15 @@ def _scale(axes: Axes, found: Curves) -> None:
         axes.locator_params(axis="y", nbins=6)
 
 
+def _label_bytes(axes: Axes, found: Curves) -> None:
+    """Label the ticks of an axis of bytes in B, kB, MB and so on."""
+    for axis, column in ((axes.xaxis, found.x), (axes.yaxis, found.y)):
+        if column in BYTE_COLUMNS:
+            axis.set_major_formatter(EngFormatter(unit="B"))
+            if axis.get_scale() == "linear":  # the units need room
+                axis.set_major_locator(MaxNLocator(5, steps=[1, 2, 5, 10]))
+
+
 def _add_legend(figure: Figure, axes: Axes, found: Curves) -> None:
     """Add a legend above the panel, with as many columns as fit; the figure grows by its height."""
     labels = [_label(found, curve) for curve in found.curves]
@@ -206,8 +231,8 @@ def _add_legend(figure: Figure, axes: Axes, found: Curves) -> None:
             handlelength=2.8,
             columnspacing=1.2,
         )
-        for text, label in zip(legend.get_texts(), labels, strict=True):
-            text.set_text(label)
+        for text, words in zip(legend.get_texts(), labels, strict=True):
+            text.set_text(words)
         size = legend.get_window_extent()
         if num_columns == 1 or size.width <= figure.bbox.width:
             figure.set_figheight(figure.get_figheight() + size.height / figure.dpi)

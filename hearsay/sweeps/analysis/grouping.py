@@ -74,6 +74,17 @@ def colour_numbers(groups: Sequence[Group], labels: Sequence[str]) -> dict[str, 
     return {name: order.index(values) for name, values in own.items()}
 
 
+def dash_numbers(groups: Sequence[Group], labels: Sequence[str]) -> dict[str, int]:
+    """Return the number of each curve's line style by label, so that a value has one style in all variants.
+
+    It is empty unless the curves differ in other swept settings than their variant.
+    """
+    keys = [key for key in varying(group.axes for group in groups) if key != VARIANT]
+    own = {name: tuple(map(group.axes.get, keys)) for name, group in zip(labels, groups, strict=True)}
+    order = list(dict.fromkeys(own.values()))
+    return {name: order.index(values) for name, values in own.items()} if keys else {}
+
+
 def varying(tables: Iterable[Mapping[str, object]]) -> list[str]:
     """Return the keys that have several values in those tables that contain them."""
     values = defaultdict[str, set[object]](set)

@@ -2,7 +2,8 @@
 
 from coordinator.results.history.frames import ROUND_COLUMNS
 from coordinator.results.history.history import MEAN_MODEL
-from hearsay.sweeps.analysis.curves import CONSENSUS, SINR
+from hearsay.sweeps.analysis.curves import CONSENSUS, SINR, TAILS, Curves
+from hearsay.sweeps.holdout import HOLDOUT
 from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
 
 X_LABELS = {
@@ -42,6 +43,16 @@ LABELS = {
     "extra_s": "Extra time per device and round (s)",
     "extra_j": "Extra energy per device and round (J)",
 }
+
+
+def y_heading(found: Curves) -> str:
+    """Return the quantity of some curves as a label, which names the rows on which models were scored."""
+    scored = [seed.run for _, seeds in found.rows for seed in seeds if seed.trace]
+    is_held_out = all(run.settings.get(HOLDOUT) for run in scored)
+    text = column_heading(found.y, is_metric=bool(found.models))
+    if is_held_out and scored and (text.startswith("Test ") or found.y in TAILS):
+        return f"Held-out {text.removeprefix('Test ').replace('Score', 'score')}"
+    return text
 
 
 def column_heading(column: str, *, is_metric: bool = True) -> str:

@@ -62,7 +62,7 @@ def read_means(
     for name, seeds in found.rows:
         axes = {key: value for seed in seeds for key, value in seed.run.axes.items() if key != SEED}
         places = {seed.run.value(x) for seed in seeds}
-        for place in sorted(one for one in places if isinstance(one, int | float)) if x else [None]:
+        for place in [one for one in found.x_values if one in places] if x else [None]:
             own = [seed for seed in seeds if seed.run.value(x) == place]
             cells.append(TableCell(name, {} if place is None else {x: place}, axes, own))
     frame = pd.DataFrame(

@@ -8,7 +8,9 @@ from coordinator.results.summary.differences import shown
 from hearsay.sweeps.analysis.study_runs import StudyRun
 from hearsay.sweeps.holdout import HOLDOUT
 from hearsay.sweeps.points.grid import describe
+from hearsay.sweeps.points.scoring import TEST_MIX
 from hearsay.sweeps.tuning import tuning_caption
+from protocol.errors import BadInput
 from protocol.wording import APART, first_few
 
 
@@ -52,6 +54,18 @@ def scored_model(run: StudyRun, column: str) -> str:
     return "the devices' own models"
 
 
+def require_one_scoring(runs: Sequence[StudyRun]) -> None:
+    """Raise BadInput if only some runs were scored on their devices' own mix, unless an axis says which."""
+    ended = [run for run in runs if run.summary and TEST_MIX not in run.axes]
+    own = next((run for run in ended if run.has_own_mix), None)
+    common = next((run for run in ended if run.summary and not run.summary.has_local_tests), None)
+    if own and common:
+        raise BadInput(
+            f"{own.folder} was scored on each device's own mix of classes, and {common.folder} on a common "
+            f"test set, so their scores cannot be compared; repeat one with the same {TEST_MIX}"
+        )
+
+
 def by_curves(values: Iterable[tuple[str, str]]) -> str:
     """Return each value with the curves that have it, unless all do; values: pairs of name and value."""
     labels = defaultdict[str, list[str]](list)
@@ -92,6 +106,7 @@ def run_notes(runs: Sequence[StudyRun]) -> list[str]:
         "runs that are scored on held-out training rows": sum(
             bool(run.summary and run.settings.get(HOLDOUT)) for run in runs
         ),
+        "runs whose devices are scored on their own mix of classes": sum(run.has_own_mix for run in runs),
         "runs that end with the model of an earlier round, which validation has chosen": sum(
             one.best_round is not None and one.best_round < one.rounds for one in summaries
         ),

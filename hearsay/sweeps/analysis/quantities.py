@@ -3,8 +3,9 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from hearsay.sweeps.holdout import HOLDOUT
 from hearsay.sweeps.points.intervals import CONFIDENCE
-from hearsay.sweeps.points.record import SweepRecord
+from hearsay.sweeps.points.record import SweepRecord, flat_table
 from protocol.experiment.files.explain import unit_of
 
 
@@ -63,11 +64,12 @@ def quantities(record: SweepRecord) -> tuple[Quantity, ...]:
     """Return the quantities of a sweep: the score of its task, and what it costs."""
     name = record.score.name
     is_share = name == "accuracy"
-    score = Quantity("score_mean", f"test {name}", name, name, ".4f", is_share=is_share)
+    rows = "held-out" if flat_table(record.base).get(HOLDOUT) else "test"
+    score = Quantity("score_mean", f"{rows} {name}", name, name, ".4f", is_share=is_share)
     if not any(MEAN_MODEL_SCORE in cell.estimates for cell in record.cells):
         return (score, *COSTS)
     column = f"{name}, averaged model"
-    return (score, score._replace(name=MEAN_MODEL_SCORE, title=f"test {column}", column=column), *COSTS)
+    return (score, score._replace(name=MEAN_MODEL_SCORE, title=f"{rows} {column}", column=column), *COSTS)
 
 
 def measured_quantities(record: SweepRecord) -> list[Quantity]:

@@ -23,9 +23,11 @@ from hearsay.sweeps.points.folder import RECORD, read_record
 from hearsay.sweeps.points.grid import Settings
 from hearsay.sweeps.points.inputs import INPUTS
 from hearsay.sweeps.points.record import PointRecord, SweepRecord
+from hearsay.sweeps.points.scoring import TEST_MIX
 from hearsay.sweeps.points.totals import with_earlier_stages
 from protocol.data.stored import read_data
 from protocol.errors import BadInput
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.files.inactive import defaults, find_inactive
 from protocol.experiment.files.stages import earlier_stages, last_stage
 from protocol.experiment.files.variants import KEY as VARIANT
@@ -75,6 +77,15 @@ class StudyRun:
         if VARIANT in self.axes and (codec := self.value("codec.kind")):  # it may come with the file's method
             chosen = {"codec.kind": codec, **chosen}
         return {key: value for key, value in chosen.items() if key not in (*self.axes, *self.tuned)}
+
+    @property
+    def has_own_mix(self) -> bool:
+        """Whether its devices were scored on test rows that were dealt out by their mix of classes."""
+        if not (self.summary and self.summary.has_local_tests) or self.why_unused(TEST_MIX):
+            return False
+        is_personal = self.settings.get("model.local") not in (None, "[]")
+        is_asked = self.settings.get(TEST_MIX) in (("own", "auto") if is_personal else ("own",))
+        return is_asked and not is_per_device(str(self.settings.get("data.file")))
 
     def value(self, key: str) -> Cell:
         """Return its value of a setting; None if it has none."""

@@ -7,7 +7,7 @@ from math import isfinite
 import pandas as pd
 
 from hearsay.sweeps.analysis.curves import Curves
-from hearsay.sweeps.analysis.headings import column_heading, heading
+from hearsay.sweeps.analysis.headings import heading, y_heading
 from hearsay.sweeps.analysis.means import DIFFERENCE, SPREADS, Means
 from hearsay.sweeps.points.grid import label
 from hearsay.sweeps.points.intervals import Estimate, interval_text
@@ -50,7 +50,7 @@ class Layout:
 def lay_out(means: Means) -> Layout:
     """Return a table with a column for each value of x; with a target, each value has a row instead."""
     found = means.curves
-    quantity = column_heading(found.y, is_metric=bool(found.models))
+    quantity = y_heading(found)
     setting = heading(title_of(found.x))
     is_wide = bool(found.x) and means.target is None
     shows_seeds = is_wide and means.frame["num_seeds"].nunique() > 1
@@ -69,7 +69,7 @@ def lay_out(means: Means) -> Layout:
         left["Candidates"] = [", ".join(map(label, own)) or EMPTY for own in counts]
     if is_wide:
         results = [dict(zip(row[found.x], row["result"], strict=True)) for row in rows]
-        right = {label(x): [row.get(x, EMPTY) for row in results] for x in sorted(set(cells[found.x]))}
+        right = {label(x): [row.get(x, EMPTY) for row in results] for x in found.x_values}
     else:
         left |= {setting: list(map(label, cells[found.x]))} if found.x else {}
         left |= {"Seeds": list(map(str, cells["num_seeds"])), quantity: list(cells["result"])}

@@ -8,7 +8,15 @@ from typing import Any
 
 import torch
 
-from node.aggregation.methods.method import Answers, GossipStep, Message, MessageSpec, Method, Surroundings
+from node.aggregation.methods.method import (
+    Answers,
+    Evaluator,
+    GossipStep,
+    Message,
+    MessageSpec,
+    Method,
+    Surroundings,
+)
 from node.learning.global_state.seeded import creating
 from node.learning.model.flat_model import FlatModel
 from protocol.components.loader import call, short
@@ -62,6 +70,7 @@ class CustomMethod(Method):
             vars(own)["tensor_shapes"] = shapes_of(experiment)
         self.loss = nan
         self.surroundings: Surroundings | None = None
+        self.evaluator: Evaluator | None = None
         self.decisions: Mapping[int, Mapping[str, float]] = {}
         self._declared: tuple[MessageSpec, tuple[int, ...]] | None = None
 
@@ -140,6 +149,7 @@ class CustomMethod(Method):
             loss=self.loss,
             decisions=self.decisions,
             _surroundings=self.surroundings,
+            _evaluator=self.evaluator,
         )
 
     def _spec(self, num_values: int) -> tuple[MessageSpec, tuple[int, ...]]:

@@ -27,7 +27,9 @@ class GradientTracking(Method):
 
     def __init__(self, inputs: MethodInputs) -> None:
         x, sizes = inputs.x, sizes_of(inputs.experiment)
-        self._scale = steps_scale(inputs.experiment.training, sizes[inputs.device] if sizes else 1)
+        self._scale = steps_scale(
+            inputs.experiment.training, sizes[inputs.device] if sizes else 1, device=inputs.device
+        )
         num_exact = inputs.layout.num_exact  # running statistics that end the message; they are only mixed
         self._end = len(x) - num_exact
         self._message = torch.cat((x[: self._end], x))

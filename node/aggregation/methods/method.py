@@ -4,7 +4,7 @@ The exchange between these two calls encodes the message, sends it, and applies 
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from math import nan
 from typing import Any, NamedTuple, Protocol, TypeAlias
@@ -21,6 +21,8 @@ from protocol.wire.codecs.codec import Layout
 
 Message: TypeAlias = torch.Tensor | Mapping[int, torch.Tensor] | None
 """One tensor for all neighbours, one for each neighbour by its number, or nothing."""
+Evaluator: TypeAlias = Callable[[torch.Tensor, int, int | None], float]
+"""Takes parameters, a round and a number of samples, and returns the result of `GossipStep.evaluate`."""
 
 _DEFAULT_EXPERIMENT = Experiment()
 
@@ -82,6 +84,26 @@ class GossipStep:
     `decisions[step.device]["bits"]`. A server has those of all devices, and a client its own. In gossip a
     device also has those of its neighbours, unless the policy reads private values."""
     _surroundings: Surroundings | None = field(default=None, repr=False, compare=False)
+    _evaluator: Evaluator | None = field(default=None, repr=False, compare=False)
+
+    def evaluate(self, parameters: torch.Tensor, num_samples: int | None = None) -> float:
+        """For a custom method: return the loss of some parameters on this device's training samples.
+
+        All calls of a round get the same random samples. The model is in evaluation mode and keeps its
+        layers of `model.local`; it is not changed. A call is charged a third of the time and energy of
+        training on as many samples. It returns infinity if the budgets cannot pay for that, and NaN on a
+        device without data. Private runs and training scripts refuse it.
+
+        Args:
+            parameters: A parameter vector of shape (num_values,), such as `x` or `Heard.values`.
+            num_samples: The number of samples, by default `training.batch_size`. A device with fewer uses
+                all of them.
+        """
+        if self._evaluator is None:
+            raise BadInput(
+                "step.evaluate: needs the built-in trainer, which has the samples; remove the call"
+            )
+        return self._evaluator(parameters, self.round, num_samples)
 
     def log(self, **values: float) -> None:
         """For a custom method: add columns to this device's row of `Run.rounds`, with the mean of a round.

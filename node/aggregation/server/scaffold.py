@@ -113,5 +113,5 @@ def create_scaffold(
     if experiment.correction != "scaffold":
         return None
     training = experiment.training
-    scale = weight * training.learning_rate * training.steps_per_round(num_samples)
+    scale = weight * training.learning_rate * training.steps_per_round(num_samples, device)
     return Scaffold(parameters, scale, num_copies=experiment.devices if device == SERVER else 0)

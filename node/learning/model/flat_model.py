@@ -8,7 +8,7 @@ sync. Frozen and local tensors lie outside x.
 
 import hashlib
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from math import isfinite, sqrt
 from typing import Any
@@ -265,14 +265,21 @@ class FlatModel:
 
 
 def flatten(
-    module: nn.Module, model: Model, *, changing: Collection[str] = (), saves_frozen: bool = False
+    module: nn.Module,
+    model: Model,
+    *,
+    changing: Collection[str] = (),
+    saves_frozen: bool = False,
+    layers_called: Sequence[nn.Module] = (),
 ) -> FlatModel:
     """Make a flat model of any module, in training mode; raises BadInput if devices cannot average it.
 
     changing: tensors that change without a gradient, besides the running statistics of torch's norms.
+    layers_called: as in `find_roles`.
     """
     begin_training_(module)
-    roles, tensors = find_roles(module, model.local, model.shared, changing), named_tensors(module)
+    roles = find_roles(module, model.local, model.shared, changing, layers_called=layers_called)
+    tensors = named_tensors(module)
     where = f"model.kind = {short(model.kind)}"
     if wrong := [name for name in roles.shared if tensors[name].dtype != torch.float32]:
         raise BadInput(f"{where}: {wrong[0]} has the type {tensors[wrong[0]].dtype}; use torch.float32")

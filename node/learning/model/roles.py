@@ -1,6 +1,6 @@
 """What each tensor of a module is in a run: a shared parameter, a shared statistic, local, or frozen."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
@@ -10,6 +10,9 @@ from torch import nn
 from node.learning.model.modes import tracks_statistics
 from node.learning.model.names import plain_name
 from protocol.errors import BadInput, nearest
+
+LAST_LAYER, NORMS = "<last>", "<norms>"
+"""Patterns of `model.local` that fit any model."""
 
 
 @dataclass(frozen=True)
@@ -44,13 +47,14 @@ def find_roles(
     changing: Collection[str],
     *,
     dtypes: Collection[torch.dtype] = (torch.float32,),
+    layers_called: Sequence[nn.Module] = (),
 ) -> Roles:
     """Return the roles in a module that is ready to train; raises BadInput for a pattern that fits nothing.
 
     local, shared: the patterns of `[model]`. changing: tensors that are known to change without a gradient.
-    dtypes: types of those that can be shared.
+    dtypes: types of those that can be shared. layers_called: in the order of a forward pass, if it is known.
     """
-    personal = _matching(module, "model.local", local)
+    personal = _matching(module, "model.local", local, layers_called)
     learned = {*changing, *_matching(module, "model.shared", shared)}
     for prefix, layer in module.named_modules():
         if tracks_statistics(layer):
@@ -74,11 +78,26 @@ def is_variance(name: str) -> bool:
     return "log" not in words and not {"var", "variance", "std"}.isdisjoint(words)
 
 
-def _matching(module: nn.Module, key: str, patterns: Sequence[str]) -> set[str]:
+def _is_norm(layer: nn.Module) -> bool:
+    """Return whether a layer normalises; the norms of torch and of other libraries share no base class."""
+    is_named = any("Norm" in kind.__name__ for kind in type(layer).__mro__)
+    return is_named and not any(True for child in layer.children() for _ in child.parameters())
+
+
+def _last_layer(layers: Iterable[nn.Module]) -> list[nn.Module]:
+    """Return the last of some layers that trains parameters of its own, apart from norms, if there is one."""
+    trained = (one for one in layers if any(p.requires_grad for p in one.parameters(recurse=False)))
+    return [layer for layer in trained if not _is_norm(layer)][-1:]
+
+
+def _matching(
+    module: nn.Module, key: str, patterns: Sequence[str], layers_called: Sequence[nn.Module] = ()
+) -> set[str]:
     """Return the tensors that patterns name: by their own name, or by name or class of a layer above them."""
     if not patterns:
         return set()
     called: dict[str, set[torch.Tensor]] = {}
+    last = _last_layer(layers_called) or _last_layer(module.modules())
     for prefix, layer in module.named_modules(remove_duplicate=False):
         for name in (prefix, type(layer).__name__):
             called.setdefault(name, set()).update(layer.parameters(), layer.buffers())
@@ -86,6 +105,12 @@ def _matching(module: nn.Module, key: str, patterns: Sequence[str]) -> set[str]:
         called |= {name: {tensor} for name, tensor in listed(remove_duplicate=False)}
     names, found = [name for name in called if name and called[name]], set[torch.Tensor]()
     for pattern in patterns:
+        if pattern in (LAST_LAYER, NORMS):
+            layers = last if pattern == LAST_LAYER else filter(_is_norm, module.modules())
+            if not (tensors := [one for layer in layers for one in (*layer.parameters(), *layer.buffers())]):
+                raise BadInput(f"{key} = {pattern}: the model has no such layer with parameters; add one")
+            found.update(tensors)
+            continue
         fitting = [called[name] for name in names if fnmatchcase(name, pattern)]
         fitting = fitting or [called[name] for name in names if fnmatchcase(plain_name(name), pattern)]
         if not fitting:

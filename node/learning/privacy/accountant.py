@@ -49,7 +49,7 @@ def with_noise(experiment: Experiment, device: int, num_samples: int) -> Privacy
     rate = sampling_rate(experiment.training, num_samples)
     is_for_all = privacy.noise_for == "all_rounds"
     num_rounds = experiment.rounds if is_for_all else len(training_rounds(experiment, device))
-    num_steps = max(1, num_rounds * experiment.training.steps_per_round(num_samples))
+    num_steps = max(1, num_rounds * experiment.training.steps_per_round(num_samples, device))
     try:
         noise = _noise_multiplier(privacy.budget, privacy.delta, rate, num_steps)
     except ValueError as error:
@@ -70,7 +70,7 @@ def plan_privacy(experiment: Experiment, device: int, num_samples: int) -> Priva
     accountant = Accountant(with_noise(experiment, device, num_samples), rate)
     accountant.require_a_step(device)
     rounds = training_rounds(experiment, device)
-    steps_per_round = experiment.training.steps_per_round(num_samples)
+    steps_per_round = experiment.training.steps_per_round(num_samples, device)
     steps = accountant.allowed_steps(len(rounds) * steps_per_round)
     return PrivacySpent(
         steps=steps,

@@ -31,7 +31,7 @@ from node.workloads.data.kinds.table import find_table
 from node.workloads.data.labels import class_sizes, label_encoder, label_moments
 from node.workloads.data.reader import Array, Found, Reader, fingerprint
 from node.workloads.data.recipe_split import for_earlier_model, plain_splits, unfit_warning
-from node.workloads.data.scored_rows import owned_rows, stratified_parts
+from node.workloads.data.scored_rows import dealt_rows, owned_rows, stratified_parts
 from node.workloads.data.shared_source import SharedSamples, SharedSource
 from node.workloads.data.sharing import sharing_warnings
 from node.workloads.data.split import (
@@ -167,10 +167,19 @@ class DeviceData:
         max_parts = len(devices_with_parts(self.experiment))
         if max_parts < 2 or schema.labels.kind not in ("classes", "probabilities"):
             return []
+        return stratified_parts(self._test_classes(schema), max_parts, self.experiment.seed)
+
+    def _test_classes(self, schema: Schema) -> Labels:
         labels = label_encoder(schema.labels)((self.found.test or self.found.samples).labels(self.rows.test))
-        return stratified_parts(
-            labels if labels.ndim == 1 else labels.argmax(1), max_parts, self.experiment.seed
-        )
+        return labels if labels.ndim == 1 else labels.argmax(1)
+
+    def _dealt_rows(self, schema: Schema, parts: Sequence[Indices]) -> Owners | None:
+        """Return the test rows with each client's mix of classes; None if the test set stays common."""
+        if not self.experiment.has_own_test_mix or self.summary.is_local or not len(self.rows.train):
+            return None
+        if (classes := self.classes(schema)) is None:
+            return None
+        return dealt_rows(classes, parts, self._test_classes(schema), self.experiment.seed)
 
     def _all_rows(self, mine: Indices) -> Indices:
         """Return the indices of the rows on which the device trains in the final rounds.
@@ -227,6 +236,7 @@ class DeviceData:
         samples = found.samples.encoded(schema.columns)
         reader = samples if found.test is None else found.test.encoded(schema.columns)
         owners, rows = owned_rows(found, self.rows, parts, self.experiment.data) or (None, self.rows.test)
+        owners = owners or self._dealt_rows(schema, parts)
         if num_left_out := len(self.rows.test) - len(rows):
             warnings.append(
                 f"the scores leave out {num_left_out:,} of {len(self.rows.test):,} test rows, whose groups "

@@ -55,9 +55,39 @@ def owned_rows(
     is_owned = owners >= 0
     if 2 * is_owned.sum() < len(owners):
         return None
-    ends = np.bincount(owners[is_owned], minlength=len(parts)).cumsum()
     return Owners(
         names=[str(own[0])[:MAX_NAME_CHARACTERS] if len(own) == 1 else "" for own in groups],
         num_train=[len(part) for part in parts],
-        rows=np.split(np.argsort(owners[is_owned], kind="stable"), ends[:-1]),
+        rows=_by_owner(owners[is_owned], len(parts)),
     ), rows.test[is_owned]
+
+
+def dealt_rows(train_classes: Labels, parts: Sequence[Indices], test_classes: Labels, seed: int) -> Owners:
+    """Deal the test rows of each class out to the clients, in proportion to their training rows of it.
+
+    This is systematic sampling, so each client gets its exact quota rounded up or down. The rows of a class
+    on which nobody trains are dealt in proportion to all training rows.
+
+    Args:
+        train_classes: The class of each training row.
+        parts: The indices of each client's training rows.
+        test_classes: The class of each test row.
+        seed: The seed of the experiment.
+    """
+    sizes = [len(part) for part in parts]
+    holders = np.repeat(np.arange(len(parts)), sizes)
+    held_classes = train_classes[np.concatenate(parts)]
+    rng = stream(seed, Purpose.TEST_MIX)
+    owners = np.empty(len(test_classes), np.int64)
+    for label in np.unique(test_classes):
+        rows = rng.permutation(np.flatnonzero(test_classes == label))
+        candidates = holders[held_classes == label] if label in held_classes else holders
+        places = (np.arange(len(rows)) * len(candidates) + rng.integers(len(candidates))) // len(rows)
+        owners[rows] = candidates[places]
+    return Owners(names=[""] * len(parts), num_train=sizes, rows=_by_owner(owners, len(parts)))
+
+
+def _by_owner(owners: Indices, num_clients: int) -> list[Indices]:
+    """Return the indices of the rows of each client, given the owner of each row."""
+    ends = np.bincount(owners, minlength=num_clients).cumsum()
+    return np.split(np.argsort(owners, kind="stable"), ends[:-1])

@@ -14,7 +14,7 @@ from node.learning.global_state.seeded import seeded
 from node.learning.inputs import Inputs, forward
 from node.learning.model.flat_model import FlatModel, flatten, initialise_
 from node.learning.model.modes import begin_training_, evaluating, on_trial, tracks_statistics
-from node.learning.model.roles import named_tensors
+from node.learning.model.roles import LAST_LAYER, named_tensors
 from node.workloads.language.deepseek import deepseek
 from node.workloads.models.networks import cnn, mlp, vector
 from node.workloads.models.resnet import resnet20
@@ -141,7 +141,19 @@ def _build_custom(
             _size_lazy_layers_(module, example())
         begin_training_(module, keeps_frozen_statistics=keeps_frozen_statistics)
         changing = _changing_buffers(module, example)
-    return flatten(module, model, changing=changing, saves_frozen=True)
+        layers_called = _layers_called(module, example) if LAST_LAYER in model.local else []
+    return flatten(module, model, changing=changing, saves_frozen=True, layers_called=layers_called)
+
+
+def _layers_called(module: nn.Module, example: Callable[[], Inputs]) -> list[nn.Module]:
+    """Return the layers in the order of a forward pass; empty if only the task can call the model."""
+    called: list[nn.Module] = []
+    with ExitStack() as hooks, evaluating(module), on_trial(module), torch.no_grad(), suppress(Exception):
+        for layer in module.modules():
+            hooks.enter_context(layer.register_forward_pre_hook(lambda one, _: called.append(one)))
+        forward(module, example())
+        return called
+    return []
 
 
 def _size_lazy_layers_(module: nn.Module, x: Inputs) -> None:

@@ -19,6 +19,7 @@ PARTS = {
     "task": ("kind", "reward"),
     "training": ("optimiser", "schedule"),
     "graph": ("kind",),
+    "mobility": ("kind",),
     "radio": ("path_loss", "fading", "transceiver", "channel"),
     "log": ("sinks",),
     "aggregation": ("method", "rule", "correction"),

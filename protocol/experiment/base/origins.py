@@ -25,6 +25,8 @@ class Rank(IntEnum):
     VARIANT_STAGE = auto()
     OVERRIDE = auto()
     SWEPT = auto()
+    METHOD_STAGE = auto()
+    """A value of the stage that a method adds, such as its number of rounds."""
 
 
 class Origin(NamedTuple):

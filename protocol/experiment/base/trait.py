@@ -69,7 +69,6 @@ class Trait(Enum):
     ONE_EXCHANGE = "one exchange per round", Reason.DEFINITION
     SIGNS = "updates that are coded as sparse signs", Reason.DEFINITION
     COMMON_MODEL = "updates to a common model", Reason.MATHEMATICS
-    REGULAR = "a regular graph", Reason.MATHEMATICS
     ALL_LINKS = "a link to every device, which trace.links may lack", Reason.NOT_IMPLEMENTED
     POSITIONS = "the positions of the devices", Reason.PHYSICS
     FIXED_POSITIONS = "fixed positions", Reason.NOT_IMPLEMENTED

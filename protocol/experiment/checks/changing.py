@@ -46,5 +46,5 @@ def has_link_memories(experiment: UncheckedExperiment) -> bool:
 def is_endless(experiment: UncheckedExperiment) -> bool:
     """Say whether the graph also has edges for rounds after the last one of the run."""
     graph = experiment.graph
-    follows_trace = graph.kind == "in_range" and experiment.mobility.kind == "trace"
+    follows_trace = graph.kind == "in_range" and experiment.mobility.kind not in ("none", "random_waypoint")
     return not graph.has_edges_by_round or (graph.kind in ENDLESS_KINDS and not follows_trace)

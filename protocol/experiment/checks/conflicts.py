@@ -58,10 +58,10 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     yield from check_secure(experiment)
     yield from unmet
     training = experiment.training
-    if not (unmet or training.local_epochs) and experiment.overlap_steps > training.nominal_local_steps:
+    if not (unmet or training.local_epochs) and experiment.overlap_steps > training.fewest_local_steps:
         yield Refusal(
             f"aggregation.overlap_steps = {experiment.overlap_steps}: an exchange must end within the next "
-            f"round; use at most training.local_steps = {training.local_steps}, or raise that",
+            f"round; use at most training.local_steps = {training.fewest_local_steps}, or raise that",
             keys=("training.local_steps",),
         )
     yield from check_mixing_step(experiment)
@@ -202,6 +202,7 @@ def _check_adaptive_steps(experiment: UncheckedExperiment) -> Iterator[str]:
 
 def _check_list_lengths(experiment: UncheckedExperiment) -> Iterator[str]:
     per_device: dict[str, PerDevice | str] = {
+        "training.local_steps": experiment.training.local_steps,
         "device.cpu_hz": experiment.device.cpu_hz,
         "device.cycles_per_sample": experiment.device.cycles_per_sample,
         "device.switched_capacitance": experiment.device.switched_capacitance,
@@ -295,7 +296,7 @@ def _check_encoder(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
 
 def _check_mobility(experiment: UncheckedExperiment) -> Iterator[str]:
     walked_m = experiment.mobility.speeds_m_s[1] * experiment.mobility.round_s
-    if experiment.mobility.kind != "none" and walked_m > MAX_CROSSINGS * experiment.graph.area_m:
+    if experiment.mobility.kind == "random_waypoint" and walked_m > MAX_CROSSINGS * experiment.graph.area_m:
         yield (
             f"mobility.round_s = {experiment.mobility.round_s:g}: devices of up to "
             f"{experiment.mobility.speeds_m_s[1]:g} m/s would cross an area of "

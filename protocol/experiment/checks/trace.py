@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.experiment.unchecked import UncheckedExperiment
 
@@ -22,6 +23,8 @@ def check_trace(experiment: UncheckedExperiment) -> Iterator[str]:
     key, radio, chosen = trace_key(experiment), experiment.radio, experiment.trace.devices
     if key and not trace_files(experiment)[key]:
         yield f"{' = '.join(TRACE_KINDS[key])}: needs {key}, the file of the trace"
+    if key and is_custom(experiment.mobility.kind):
+        yield f"mobility.kind: a custom function cannot be combined with {key}; leave out one of them"
     if key and chosen and len(chosen) != experiment.devices:
         yield f"trace.devices: lists {len(chosen)} names for {experiment.devices} devices; list one for each"
     if key == "trace.positions" and experiment.graph.area_m != type(experiment.graph)().area_m:

@@ -16,7 +16,7 @@ from protocol.experiment.files.inactive import Settings, conditions, value_of
 Value: TypeAlias = "str | int | float | bool | list[str | int | float | bool] | Table"
 Table: TypeAlias = dict[str, Value]
 
-COORDINATOR_ONLY = ("graph", "log")
+COORDINATOR_ONLY = ("graph", "mobility", "log")
 """Sections whose custom components no device loads, unless a graph changes."""
 
 

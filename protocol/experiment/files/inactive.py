@@ -69,7 +69,7 @@ ALSO_ACTIVE: Mapping[str, tuple[str | bool, str, Wanted]] = {
     if when.also
 }
 """Key -> one of its values, and a setting with which this value has an effect although others have none."""
-BEYOND_SECTION = ("aggregation.relays",)
+BEYOND_SECTION = ("aggregation.relays", "mobility.options")
 """Keys that need only their own conditions. Relays decide who has data, even without any exchange."""
 _ONE_STAR = "aggregation.kind = server and aggregation.clusters = 1"
 WHY_NOT: Mapping[tuple[str, str], tuple[Reason, str]] = {

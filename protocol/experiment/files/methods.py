@@ -36,14 +36,18 @@ class Preset(NamedTuple):
     """What makes it this method; other keys of PLAIN have their plain values."""
     tunable: Mapping[str, Value] = {}
     """Values that hold unless the file has its own."""
-    network: Mapping[str, Value] = {}
-    """The same for the network: they need no effect, and the file keeps its own for other methods."""
+    optional: Mapping[str, Value] = {}
+    """The same for settings that need no effect, and whose values the file keeps for other methods."""
+    fine_tuning: Mapping[str, Value] = {}
+    """The settings of a further stage, which starts from the trained model; empty if there is none."""
 
 
 _STALENESS = "aggregation.staleness_rounds"
 _EXACT: Mapping[str, Value] = {"aggregation.correction": "exact_diffusion"}
 _SERVER: Mapping[str, Value] = {"aggregation.kind": "server"}
 _TOP_K: Mapping[str, Value] = {"codec.kind": "top_k"}
+_OWN_MIX: Mapping[str, Value] = {"data.test_mix": "own"}
+_ALONE: Mapping[str, Value] = {"aggregation.kind": "none"}
 METHODS: Mapping[str, Preset] = {
     "dpsgd": Preset({}),
     "dfedavgm": Preset({"training.reset_momentum": True}, {"training.momentum": 0.9}),
@@ -80,6 +84,10 @@ METHODS: Mapping[str, Preset] = {
         {"aggregation.outer_rate": 1.0, "codec.share": 1 / 32},
         {"graph.kind": "complete", "radio.symmetric": False, "radio.arq": "selective_repeat"},
     ),
+    "local": Preset(_ALONE, optional=_OWN_MIX),
+    "fedper": Preset({**_SERVER, "model.local": ["<last>"]}, optional=_OWN_MIX),
+    "fedbn": Preset({**_SERVER, "model.local": ["<norms>"]}, optional=_OWN_MIX),
+    "fedavg_ft": Preset(_SERVER, optional=_OWN_MIX, fine_tuning={**_ALONE, "rounds": 5}),
 }
 TUNABLE = {key for method in METHODS.values() for key in method.tunable}
 BEST = "two_bits"
@@ -109,7 +117,9 @@ def expand_method_(stack: Stack, in_file: Setting | None, source: str) -> str:
     if not isinstance(name, str) or name not in METHODS:
         raise BadInput(f"{source}: {KEY} = {name}: unknown method; {nearest(str(name), METHODS)}")
     method, origin = METHODS[name], Origin(rank, "", by=KEY)
-    values = {**PLAIN, **method.defining, **method.tunable, **method.network}
+    if method.fine_tuning and named.rank in (Rank.STAGE, Rank.VARIANT_STAGE):
+        raise BadInput(f"{source}: {KEY} = {name}: adds a stage of its own; name it outside [[stage]]")
+    values = {**PLAIN, **method.defining, **method.tunable, **method.optional}
     if rank > Rank.FILE:
         former = in_file.value if in_file else None
         lower = {key: one.value for key, one in stack.settings.items() if one.rank < rank}
@@ -128,21 +138,24 @@ def expand_method_(stack: Stack, in_file: Setting | None, source: str) -> str:
         if key in method.tunable:
             stack.suggested[key] = Setting(value, origin)
         is_kept = is_tuned and (
-            key in method.tunable or (key in method.network and before and before.is_written)
+            key in method.tunable or (key in method.optional and before and before.is_written)
         )
         if stack.is_below(key, rank) and not is_kept:
             if before and before.value != value:
                 stack.drop(key, {KEY: name})
             stack.settings[key] = Setting(value, origin)
         now = stack.settings.get(key)
-        if now and now.rank > rank and (key in method.defining or value != defaults()[key]):
+        is_overridden = now and rank < now.rank < Rank.METHOD_STAGE and now.value != value
+        if is_overridden and (key in method.defining or value != defaults()[key]):
             shown.append(f"{key} (overridden)")
         elif (
-            now and now.rank <= rank and (key in method.defining or is_tuned or now.value != defaults()[key])
+            now and not is_overridden and (key in method.defining or is_tuned or now.value != defaults()[key])
         ):
-            shown.append(f"{key} = {now.value}".lower())
+            shown.append(f"{key} = {value if now.rank is Rank.METHOD_STAGE else now.value}".lower())
     switched_off = [key for key, value in method.defining.items() if value is False]
-    stack.optional |= {key for key in (*method.network, *switched_off) if stack.is_below(key, Rank.VARIANT)}
+    stack.optional |= {key for key in (*method.optional, *switched_off) if stack.is_below(key, Rank.VARIANT)}
+    if method.fine_tuning:
+        shown.append(f"and then a stage of {method.fine_tuning['rounds']} local rounds")
     return f"{KEY} = {name} stands for {', '.join(shown) or 'plain gossip'}"
 
 

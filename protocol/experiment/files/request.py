@@ -8,6 +8,7 @@ from protocol.experiment.base.origins import Origin, Rank, Setting
 from protocol.experiment.files import stages, variants
 from protocol.experiment.files.fields import settings_in
 from protocol.experiment.files.inactive import defaults, is_equal
+from protocol.experiment.files.methods import METHODS
 from protocol.experiment.files.recipe_parts import WORDS
 from protocol.experiment.files.stack import METHOD
 from protocol.experiment.files.toml_text import Document, key_of, parse_override, parse_value
@@ -16,6 +17,8 @@ from protocol.stored.formats.settings import Release
 type Layer = dict[str, Setting]
 
 RECIPE = "recipe"
+FINE_TUNING = "fine-tuning"
+"""The name of the stage that a method adds."""
 FIRST_WITH_LAYERS = Release(0, 12)
 """In the folders of earlier releases, a stage is a part of the file, and an override may drop any setting."""
 
@@ -46,7 +49,7 @@ class Request(NamedTuple):
         common = {key: one for key, one in document.table.items() if key not in (stages.KEY, variants.TABLE)}
         written = dict(settings_in(common))
         upper = [
-            _stage_layer(document, variant, stage, written),
+            _stage_layer(document, variant, stage, written, _fine_tuning(document, [*overrides, *swept])),
             _layer(variant.settings.items(), _variant_origin(variant)) if variant else {},
             _layer(map(parse_override, overrides), Origin(Rank.OVERRIDE, "override")),
             _layer(map(parse_override, swept), Origin(Rank.SWEPT, "axis of the sweep")),
@@ -80,13 +83,29 @@ def stage_names(document: Document, overrides: Sequence[str]) -> list[str]:
     """Return the stages that overrides run; none if there are none, or if the overrides choose one."""
     if stages.split_stage(overrides)[0]:
         return []
-    return list(_stages(document, variants.chosen_variant(document, overrides)))
+    variant = variants.chosen_variant(document, overrides)
+    return list(_stages(document, variant, _fine_tuning(document, overrides)))
 
 
-def _stages(document: Document, variant: variants.Variant | None) -> Mapping[str, Mapping[str, object]]:
+def _fine_tuning(document: Document, overrides: Sequence[str]) -> Mapping[str, object]:
+    """Return the settings of the stage that the chosen method adds; empty if it adds none."""
+    variant = variants.chosen_variant(document, overrides)
+    named = dict(parse_override(one) for one in overrides if key_of(one) == METHOD)
+    name = {**document.table, **(variant.settings if variant else {}), **named}.get(METHOD)
+    return METHODS[name].fine_tuning if isinstance(name, str) and name in METHODS else {}
+
+
+def _stages(
+    document: Document, variant: variants.Variant | None, fine_tuning: Mapping[str, object]
+) -> Mapping[str, Mapping[str, object]]:
     if variant and variant.stages is not None:
-        return variant.stages
-    return stages.stages_of(document.table, str(document))
+        written = variant.stages
+    else:
+        written = stages.stages_of(document.table, str(document))
+    if not fine_tuning:
+        return written
+    # Without a model to start from, a stage continues the one before it.
+    return {**(written or {"federated": {}}), FINE_TUNING: {**fine_tuning, "model.start_from": ""}}
 
 
 def _layer(settings: Iterable[tuple[str, object]], origin: Origin) -> Layer:
@@ -120,10 +139,14 @@ def _file_layer(
 
 
 def _stage_layer(
-    document: Document, variant: variants.Variant | None, name: str, common: Mapping[str, object]
+    document: Document,
+    variant: variants.Variant | None,
+    name: str,
+    common: Mapping[str, object],
+    fine_tuning: Mapping[str, object],
 ) -> Layer:
     """Return the settings of the chosen stage; raises BadInput if there are stages and none is chosen."""
-    known = _stages(document, variant)
+    known = _stages(document, variant, fine_tuning)
     if name not in known:
         if name:
             reason = f"unknown stage; {nearest(name, known)}" if known else "the file has no [[stage]]"
@@ -140,6 +163,8 @@ def _stage_layer(
         if isinstance(value, dict) and isinstance(before := common.get(key), dict):  # one end of a range
             own[key] = before | value
     layer = _layer(own.items(), Origin(rank, f"{stages.KEY} {name}", f"{table}{stages.KEY}.{number}."))
+    if fine_tuning and name == FINE_TUNING:  # an override of the rounds is meant for the earlier stage
+        layer |= _layer(known[name].items(), Origin(Rank.METHOD_STAGE, f"{stages.KEY} {name}"))
     if number < len(known):  # later stages need unseen test rows
         layer.setdefault(
             "validation.final_rounds", Setting(0, Origin(min(rank, Rank.STAGE), f"{stages.KEY} {name}"))

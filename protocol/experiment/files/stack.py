@@ -137,7 +137,8 @@ def rank_of_values(name: Setting) -> Rank:
 
 def is_protected(key: str, causes: Mapping[str, object]) -> bool:
     """Return whether it would be a silent change of the experiment if these settings dropped a key."""
-    if key in _OF_EXCHANGE and dict(dotted_items(causes)).get("aggregation.kind") == "none":
+    values = dict(dotted_items(causes))
+    if key in _OF_EXCHANGE and (values.get("aggregation.kind") == "none" or values.get(METHOD) == "local"):
         return False
     return any(names_key([topic], key) and not names_key([topic], *causes) for topic in PROTECTED)
 

@@ -14,6 +14,7 @@ CHANGING_KINDS: tuple[str, ...] = get_args(ChangingKind)
 ENDLESS_KINDS = ("in_range", "random_pairs", "exponential", "random_neighbours")
 """Those that also have edges for rounds after the last one of a run."""
 DIRECTED_KINDS = ("exponential", "random_neighbours")
+_REGULAR_KINDS = ("ring", "torus", "complete", "expander")
 
 GraphKind = Literal[
     "ring",
@@ -61,8 +62,9 @@ class Graph(Section):
         When("aggregation.kind != server", f"kind != random_pairs|{'|'.join(DIRECTED_KINDS)}"),
     ] = "metropolis"
     """Weights of the mixing matrix. `metropolis`: 1 / (1 + the larger degree of the two devices).
-    `max_degree`: 1 / (1 + the largest degree in the graph). `uniform`: 1 / (1 + degree), which needs a
-    regular graph. `given`: the edge weights of a custom graph or a file, which may be negative."""
+    `max_degree`: 1 / (1 + the largest degree in the graph). `uniform`: 1 / (1 + the receiver's degree),
+    the plain mean of a neighbourhood; unless the graph is regular, it does not preserve the mean over all
+    devices. `given`: the edge weights of a custom graph or a file, which may be negative."""
     range_m: Annotated[float, Field(gt=0, le=1e9), When("kind = in_range")] = 40.0
     """Maximum distance between the neighbours of a round."""
     fanout: Annotated[int, Field(ge=1), When("kind = random_neighbours")] = 2
@@ -92,6 +94,11 @@ class Graph(Section):
     def is_directed(self) -> bool:
         """Whether links may go one way."""
         return self.kind in DIRECTED_KINDS or (self.directed and self.is_custom)
+
+    @property
+    def is_regular(self) -> bool:
+        """Whether all devices are known to have the same number of neighbours."""
+        return self.kind in _REGULAR_KINDS and not self.sleep_share
 
     def torus_rows(self, num_devices: int) -> int:
         """Return the rows of a torus: `rows`, or for 0 the largest divisor up to sqrt(num_devices)."""

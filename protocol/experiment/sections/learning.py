@@ -175,6 +175,12 @@ class Data(Section):
     )
     """What is held out: random `samples`, whole `groups`, or the latest by `time`. It applies to data without
     a test set."""
+    test_mix: Annotated[
+        Literal["auto", "common", "own"], When("task.kind = classification|custom", "partition != groups")
+    ] = "auto"
+    """The rows of a common test set on which a device is scored. `common`: all. `own`: a part with its own
+    mix of classes, since the test rows of each class are dealt out in proportion to the training rows of that
+    class. `auto` is `own` with `model.local`. With data on each device, it has no effect."""
     holdout: Annotated[float, Field(ge=0, le=0.5), When("kind != quadratic")] = 0.0
     """Fraction of the training samples that replaces the test set: whole groups, the latest rows, or else
     random ones. In tuning on held-out rows, it applies only to the tuning runs, and 0 stands for 0.15."""
@@ -346,8 +352,9 @@ class Model(Section):
     start from the same random parameters."""
     local: tuple[str, ...] = ()
     """Personalised parts, which each device trains but never sends: names of tensors or layers, or layer
-    classes, with `*` as a wildcard. `["BatchNorm*"]` gives FedBN. For a layer that a script adds after
-    `hearsay.join`, begin the name with `+`; such a layer is not stored."""
+    classes, with `*` as a wildcard. `<last>` stands for the last layer, and `<norms>` for all normalisation
+    layers. For a layer that a script adds after `hearsay.join`, begin the name with `+`; such a layer is not
+    stored."""
     shared: tuple[str, ...] = ()
     """Parts that are averaged although they start without a gradient, because your code changes or unfreezes
     them later. Patterns are as in `local`."""
@@ -467,8 +474,10 @@ class TaskSection(Section):
 
 
 LocalSteps: TypeAlias = Annotated[
-    Annotated[int, Field(ge=0, le=1_000_000), Tag("number")] | Annotated[Literal["adaptive"], Tag("word")],
-    NUMBER_OR_WORD,
+    Annotated[int, Field(ge=0, le=1_000_000), Tag("number")]
+    | Annotated[tuple[Annotated[int, Field(ge=1, le=1_000_000)], ...], Field(min_length=1), Tag("list")]
+    | Annotated[Literal["adaptive"], Tag("word")],
+    Discriminator(lambda value: {str: "word", list: "list", tuple: "list"}.get(type(value), "number")),
 ]
 _UNEQUAL_STEPS = When(
     "local_steps = adaptive or policy.kind = custom",
@@ -483,8 +492,8 @@ class Training(Section):
     """Training loop. `built_in`: Hearsay trains the model of this file. `script`: each device is a training
     script that calls `hearsay.join`. `hearsay launch` sets `script`."""
     local_steps: Annotated[LocalSteps, When("local_epochs = 0")] = 5
-    """Number of local (minibatch) steps per device and round. With `adaptive`, each device chooses the number
-    within its budgets."""
+    """Number of local (minibatch) steps per device and round, or a list with one number for each device.
+    With `adaptive`, each device chooses the number within its budgets."""
     local_epochs: Annotated[int, Field(ge=0, le=10_000)] = 0
     """Number of passes over a device's samples per round, instead of `local_steps`. The last batch of a pass
     may be incomplete. 0 uses `local_steps`."""
@@ -606,12 +615,29 @@ class Training(Section):
         return 2 if self.sam_radius else 1
 
     @property
+    def lists_steps(self) -> bool:
+        """Whether each device has its own number of local steps."""
+        return isinstance(self.local_steps, tuple)
+
+    @property
     def nominal_local_steps(self) -> int:
-        """Local steps per round for planning: the number set, or 1 if devices choose it."""
+        """Local steps per round for planning: the largest number set, or 1 if devices choose it."""
+        if isinstance(self.local_steps, tuple):
+            return max(self.local_steps)
         return 1 if self.local_steps == "adaptive" else self.local_steps
 
-    def steps_per_round(self, num_samples: int) -> int:
-        """Return the local steps per round of a device with so many samples; 1 if it chooses them."""
+    @property
+    def fewest_local_steps(self) -> int:
+        """The smallest number of local steps that is set for any device, or 1 if devices choose it."""
+        return min(self.local_steps) if isinstance(self.local_steps, tuple) else self.nominal_local_steps
+
+    def steps_per_round(self, num_samples: int, device: int | None = None) -> int:
+        """Return the local steps per round of a device with so many samples; 1 if it chooses them.
+
+        Without a device, a list of local steps counts with its largest number.
+        """
+        if isinstance(self.local_steps, tuple) and device is not None and not self.local_epochs:
+            return self.local_steps[device]
         steps = self.local_epochs * self.steps_per_epoch(num_samples)
         return min(steps, self.max_round_steps or steps) or self.nominal_local_steps
 

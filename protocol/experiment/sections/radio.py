@@ -397,12 +397,12 @@ class Mobility(Section):
     """Movement of the devices, which changes SNRs, and with `graph.kind = "in_range"` the links."""
 
     kind: Annotated[
-        Literal["none", "random_waypoint", "trace"],
+        OrCustom[Literal["none", "random_waypoint", "trace"]],
         When("radio.kind != ideal or graph.kind = in_range|custom", also=("trace", "graph.kind = geometric")),
     ] = "none"
     """Mobility model. `none`: devices are static. `random_waypoint`: they move between random points of the
-    area. `trace`: they follow `trace.positions`. Movement needs `radio.snr = "geometry"`, or links that
-    depend on the positions."""
+    area. `trace`: they follow `trace.positions`. A custom function gives the positions of each round.
+    Movement needs `radio.snr = "geometry"`, or links that depend on the positions."""
     speed_m_s: OrAuto[Annotated[float, Field(ge=0, le=1000)]] = "auto"
     """Speed of all devices in m/s, which may be 0. With `auto`, each walk to a waypoint has a random speed
     between the next two settings."""
@@ -414,6 +414,8 @@ class Mobility(Section):
     """Pause at each waypoint in seconds."""
     round_s: Annotated[float, Field(gt=0, le=1e6)] = 1.0
     """Seconds of movement between two rounds, independent of the simulated clock."""
+    options: Options = ()
+    """Options of a custom mobility model; a file has them beside `kind`."""
 
     @property
     def speeds_m_s(self) -> tuple[float, float]:

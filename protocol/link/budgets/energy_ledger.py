@@ -81,6 +81,11 @@ class Ledger:
         return LinkAccount(*map(fsum, zip(*self._entries.get(device, ()), strict=True)))
 
     @property
+    def links_j(self) -> float:
+        """The energy that sending and receiving have cost in the round so far [J]."""
+        return fsum(self._links_j)
+
+    @property
     def total_j(self) -> float:
         """Joules of the round so far."""
         return fsum((self.compute_j, self.idle_j, self.extra_j, *self._links_j))

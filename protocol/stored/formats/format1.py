@@ -55,7 +55,7 @@ def _local_steps(report: Object, experiment: Experiment, num_samples: int) -> in
     if report["loss"] is None:
         return 0
     if training.local_steps != "adaptive" and not experiment.budget.limited:
-        return training.local_steps
+        return training.nominal_local_steps
     hardware = fleet(experiment)[report["device"]]
     if experiment.device.compute == "measured" or not hardware.cycles_per_sample:
         return None

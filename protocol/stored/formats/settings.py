@@ -71,6 +71,7 @@ FORMER_DEFAULTS: Mapping[Release, Mapping[str, object]] = {
         "training.evaluate": "all",
         "validation.cap_loss": False,
     },
+    Release(0, 11): {"data.test_mix": "common"},
 }
 """The defaults that changed after each release, with the values that they had until then.
 
@@ -136,6 +137,10 @@ def convert_settings(table: Object, release: Release | None, prefix: str = "") -
         prefix: The beginning of the dotted keys of this table, such as `radio.`.
     """
     converted = {}
+    if release and release <= Release(0, 11) and prefix == "graph." and table.get("weights") == "uniform":
+        # These releases accepted only regular graphs, on which both rules give the same symmetric weights.
+        is_known = table.get("kind", "ring") in ("ring", "torus", "complete", "expander")
+        table = table | {"weights": "uniform" if is_known else "max_degree"}
     for name, value in table.items():
         key = prefix + name
         if key in REMOVED_KEYS and (release or value == REMOVED_KEYS[key]):

@@ -187,8 +187,6 @@ def test_full_packet_bits(codec, scheme, bits):
 def test_impossible_graphs():
     with pytest.raises(BadInput, match=r"^graph\.kind = geometric: [^\n]* raise graph\.radius_m to [^\n]*$"):
         lay_out(experiment(graph=Graph(kind="geometric", radius_m=1)))
-    with pytest.raises(BadInput, match=r"^graph\.weights = uniform: needs a regular graph[^\n]*$"):
-        lay_out(experiment(graph=Graph(kind="geometric", radius_m=70, weights="uniform")))
 
 
 def test_isolated_devices():

@@ -8,7 +8,6 @@ import pytest
 
 from coordinator.network.graphs import build
 from coordinator.network.mixing_matrix import mixing_matrix, spectral_gap
-from protocol.errors import BadInput
 from protocol.experiment.sections.graph import Graph
 
 GRAPHS = [
@@ -72,15 +71,6 @@ def test_rules_agree_on_regular_graph(graph):
     uniform = mixing_matrix(network, "uniform").toarray()
     assert (uniform == mixing_matrix(network, "metropolis").toarray()).all()
     assert (uniform == mixing_matrix(network, "max_degree").toarray()).all()
-
-
-def test_uniform_weights_need_regular_graph():
-    with pytest.raises(BadInput) as caught:
-        mixing_matrix(nx.Graph([(0, 1), (1, 2), (1, 3), (2, 3)]), "uniform").toarray()
-    assert str(caught.value) == (
-        "graph.weights = uniform: needs a regular graph; here device 0 has 1 and device 1 has 3 neighbours; "
-        "use metropolis or max_degree"
-    )
 
 
 def test_rows_follow_device_numbers():

@@ -10,6 +10,7 @@ from coordinator.network.network import lay_out
 from node.builtin import assembly
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
+from protocol.stored.formats.settings import Release, convert_settings
 from protocol.topology.topology import Topology
 from tests.support.quadratic import QUADRATIC
 from tests.support.rehearsal import rehearse
@@ -216,3 +217,48 @@ def test_override_drops_the_directions_of_a_file(write, tmp_path, override):
     file = write('devices = 2\n[graph]\nfile = "edges.txt"\ndirected = true')
     assert load(file).links_change
     assert not load(file, [override]).graph.directed
+
+
+def without_training(*settings):
+    fixed = ("devices=4", "rounds=3", "training.local_steps=0", "training.evaluate_every=0")
+    return load(QUADRATIC, (*fixed, "graph.weights=uniform", *settings))
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        ("graph.kind=star",),
+        ("graph.kind=star", "radio.kind=analog", "radio.snr_db=120", "radio.fading=none"),
+        ("graph.kind=star", "radio.kind=digital", "radio.snr_db=60", "radio.fading=none"),
+        ("graph.kind=ring", "graph.sleep_share=0.3"),
+        ("graph.range_m=50", "mobility.kind=random_waypoint", "mobility.speed_m_s=20"),
+    ],
+    ids=" ".join,
+)
+def test_uniform_weights_take_the_mean_of_each_neighbourhood(final, settings):
+    experiment, wanted = without_training(*settings), START
+    network = lay_out(experiment)
+    for links in network.rounds.of_run:
+        heard = np.eye(4)
+        heard[links.receivers, links.senders] = 1
+        wanted = heard @ wanted / heard.sum(axis=1, keepdims=True)
+    assert not np.allclose(wanted.mean(axis=0), START.mean(axis=0), atol=1e-3)
+    np.testing.assert_allclose(final(experiment), wanted, atol=1e-3)
+    assert any("mean" in line for line in network.warnings(experiment))
+
+
+def test_push_sum_finds_the_plain_mean_with_uniform_weights(final):
+    experiment = without_training("graph.kind=star", "method=push_sum", "rounds=40")
+    np.testing.assert_allclose(final(experiment), np.tile(START.mean(axis=0), (4, 1)), atol=1e-4)
+    assert not list(lay_out(experiment).warnings(experiment))
+
+
+def test_uniform_weights_on_a_regular_graph_stay_symmetric():
+    experiment = without_training("graph.kind=ring", "method=exact_diffusion", "training.local_steps=1")
+    assert not experiment.links_change
+
+
+def test_stored_run_with_uniform_weights_on_its_own_regular_graph_stays_symmetric():
+    stored = {"graph": {"kind": "edges", "weights": "uniform"}}
+    assert convert_settings(stored, Release(0, 11))["graph"]["weights"] == "max_degree"
+    assert convert_settings(stored, Release(0, 12)) == convert_settings(stored, None) == stored

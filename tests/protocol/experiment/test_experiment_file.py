@@ -198,7 +198,6 @@ def test_long_value_is_truncated(write):
             "graph.degree = 3: must be even for graph.kind = watts_strogatz; use 2 or 4",
         ),
         ({"graph": {"kind": "edges"}}, "graph.kind = edges: needs graph.file"),
-        ({"graph": {"kind": "star", "weights": "uniform"}}, "graph.weights = uniform: needs a regular graph"),
         (
             {"devices": 4097, "radio": {"access": "csma", "sensing": "power"}},
             "radio.sensing = power: supports",

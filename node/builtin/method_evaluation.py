@@ -1,0 +1,70 @@
+"""Scores parameters for a custom method (`GossipStep.evaluate`), and charges that within the budgets."""
+
+from dataclasses import dataclass
+from math import ceil, inf, nan
+from numbers import Integral
+
+import torch
+
+from node.learning.training import FORWARDS_PER_STEP, Trainer
+from node.rounds.averager import Averager
+from protocol.errors import BadInput
+from protocol.host.notes import warn
+
+
+@dataclass(kw_only=True)
+class MethodEvaluation:
+    """Computes training losses for a custom method.
+
+    Nobody knows in advance how many a method asks for. So the meter sets aside the cost of the most expensive
+    round so far, and the device leaves the run before it lacks that.
+    """
+
+    trainer: Trainer
+    averager: Averager
+    batch_size: int
+    has_data: bool
+    is_private: bool
+    _round: int = -1
+    _cycles: float = 0.0
+    """The processor cycles of the evaluations in that round."""
+    _has_warned: bool = False
+
+    def __call__(self, parameters: torch.Tensor, round_: int, num_samples: int | None) -> float:
+        """Return the loss that `GossipStep.evaluate` describes; raises BadInput."""
+        self._check(parameters, num_samples)
+        if not self.has_data:
+            return nan
+        radio = self.averager.radio
+        num_samples = min(num_samples or self.batch_size, self.trainer.num_train)
+        cycles = radio.hardware.cycles_per_sample * ceil(num_samples / FORWARDS_PER_STEP)
+        self._cycles = cycles + (self._cycles if round_ == self._round else 0.0)
+        self._round = round_
+        radio.meter.set_aside(self._cycles)
+        exchange_j = max(self.averager.aggregator.max_energy_j - radio.meter.ledger.links_j, 0.0)
+        if not radio.meter.can_compute(cycles, exchange_j):
+            if not self._has_warned:
+                warn(f"step.evaluate returned infinity in round {round_}, since the budget could not pay")
+            self._has_warned = True
+            return inf
+        loss, cost = self.trainer.training_loss(parameters.detach(), round_, int(num_samples))
+        radio.compute(cost)
+        radio.reserve(exchange_j)  # less energy is left for waiting
+        return loss
+
+    def _check(self, parameters: object, num_samples: object) -> None:
+        if self.is_private:
+            raise BadInput(
+                "step.evaluate: its losses have no noise, so epsilon would not cover them; remove the call, "
+                "or leave out [privacy]"
+            )
+        if not self.trainer.num_train:
+            raise BadInput("step.evaluate: needs stored samples, and the task makes its own batches")
+        shape = tuple(self.averager.model.x.shape)
+        if not isinstance(parameters, torch.Tensor) or parameters.shape != shape:
+            found = (
+                tuple(parameters.shape) if isinstance(parameters, torch.Tensor) else type(parameters).__name__
+            )
+            raise BadInput(f"step.evaluate: gets {found}; expected a parameter vector of shape {shape}")
+        if num_samples is not None and not (isinstance(num_samples, Integral) and int(num_samples) > 0):
+            raise BadInput(f"step.evaluate: num_samples = {num_samples!r}; expected a positive whole number")
