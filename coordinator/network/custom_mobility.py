@@ -68,9 +68,11 @@ def _checked(positions: object, num_devices: int, where: str) -> Floats:
         places_m = np.array(positions, dtype=np.float64)
     except TypeError, ValueError:
         places_m = np.empty(0)
-    if places_m.shape not in ((num_devices, 2), (num_devices, 3)) or not np.isfinite(places_m).all():
+    if places_m.shape not in ((num_devices, 2), (num_devices, 3)):
         raise BadInput(
-            f"{where}: expected finite positions in metres, of shape ({num_devices}, 2), or "
+            f"{where}: expected positions in metres, of shape ({num_devices}, 2), or "
             f"({num_devices}, 3) with heights; got the shape {places_m.shape}"
         )
+    if not np.isfinite(places_m).all():
+        raise BadInput(f"{where}: a position is NaN or infinite; expected finite positions in metres")
     return places_m

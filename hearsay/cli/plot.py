@@ -50,7 +50,7 @@ def plot(
             metavar="round|air_s|joules|bytes|tx_bytes|wall_s|SETTING",
             help="Horizontal axis: `round`, `air_s` (simulated time of the slowest device), `joules` (energy "
             "of all devices), `bytes` (passed to sockets by all devices), `tx_bytes` (transmitted by their "
-            "radios) or `wall_s` (wall-clock time). With a setting, such as `radio.packet_loss` or `method`, "
+            "radios) or `wall_s` (wall-clock time). With a setting, such as `radio.snr_db` or `codec.kind`, "
             "each run gives one point: its result.",
         ),
     ] = "round",
@@ -100,4 +100,4 @@ def plot(
         found = read_curves(folders, x=x, y=y, band=band, labels=label or ())
         out.parent.mkdir(parents=True, exist_ok=True)
         draw(found, out, width=width, log_x=log_x)
-        typer.echo(f"{out}: {caption(found)}")
+        typer.echo(f"{out}: {caption(found, log_x=log_x)}")

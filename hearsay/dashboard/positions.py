@@ -18,7 +18,8 @@ class Positions:
     """Positions of all devices; ascending rounds are the fastest."""
 
     def __init__(self, experiment: Experiment, started: Started, replay: Replay | None) -> None:
-        self.moves = experiment.mobility.kind in ("random_waypoint", "trace")  # it runs no code of users
+        # The dashboard never runs a user's code, so it shows only the first positions of a custom function.
+        self.moves = experiment.mobility.kind in ("random_waypoint", "trace")
         self._starts_m = reached_m = np.array(started.positions_m)
         self._places = Places(experiment, replay) if self.moves else None
         if replay:

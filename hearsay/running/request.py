@@ -42,5 +42,10 @@ class RunRequest:
             raise BadInput("--resume: needs --out DIR, the folder of the run")
         toml = as_begun(file, out if resumes else None)
         stages = {} if for_script else load_stages(toml, overrides)
+        if "isolated" in compare and any(one.aggregation.kind == "none" for one in list(stages.values())[1:]):
+            raise BadInput(
+                "--compare isolated: in the stage of local fine-tuning, it would repeat the run itself; "
+                "compare whole runs, as in hearsay sweep FILE method=local,fedavg_ft"
+            )
         experiment = next(iter(stages.values())) if stages else load(toml, overrides, for_script=for_script)
         return cls(file, overrides, out, compare, resumes, toml, stages, experiment)

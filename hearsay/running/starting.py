@@ -50,7 +50,8 @@ def start_run(
             summary = earlier.popitem()[1] if earlier else None
             for name, one in earlier.items():
                 score = f"{one.score.name} {one.score_mean:.4g}" if one.score_mean is not None else "no score"
-                shown.console.print(f"stage {name}: {score}, in {one.run_dir}", soft_wrap=True)
+                costs = f"{one.air_s:.4g} s and {one.joules:.4g} J that the table leaves out"
+                shown.console.print(f"stage {name}: {score}, for {costs}, in {one.run_dir}", soft_wrap=True)
         else:
             summary = run_one(experiment, out)
     shown.conclude(summary, out, launcher)

@@ -10,6 +10,7 @@ from node.learning.training import FORWARDS_PER_STEP, Trainer
 from node.rounds.averager import Averager
 from protocol.errors import BadInput
 from protocol.host.notes import warn
+from protocol.theory.caps import Budget
 
 
 @dataclass(kw_only=True)
@@ -42,7 +43,10 @@ class MethodEvaluation:
         self._round = round_
         radio.meter.set_aside(self._cycles)
         exchange_j = max(self.averager.aggregator.max_energy_j - radio.meter.ledger.links_j, 0.0)
-        if not radio.meter.can_compute(cycles, exchange_j):
+        reserved = Budget(energy_j=exchange_j, air_s=0.0)
+        if not radio.meter.ledger.links_j:  # the exchange of this round is still to come
+            reserved = self.averager.planner.exchange_reserve(exchange_j)
+        if not radio.meter.can_compute(cycles, reserved):
             if not self._has_warned:
                 warn(f"step.evaluate returned infinity in round {round_}, since the budget could not pay")
             self._has_warned = True

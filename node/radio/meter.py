@@ -133,12 +133,12 @@ class Meter:
         self._cycles_aside = max(self._cycles_aside, cycles)
         self.aside = self._cost(self._cycles_aside)
 
-    def can_compute(self, cycles: float, reserved_j: float) -> bool:
-        """Return whether budgets and battery pay for some processor cycles, and for further energy."""
+    def can_compute(self, cycles: float, reserved: Budget) -> bool:
+        """Return whether budgets and battery pay for some processor cycles, and for further costs."""
         cost, own = self._cost(cycles), self.hardware
         charge_j = self.battery.level_j - self.ledger.total_j if self.battery else inf
-        has_energy = cost.energy_j + reserved_j <= min(own.budget_j - self.spent_j, charge_j)
-        return has_energy and self.air_s + cost.air_s <= own.budget_air_s
+        has_energy = cost.energy_j + reserved.energy_j <= min(own.budget_j - self.spent_j, charge_j)
+        return has_energy and self.air_s + cost.air_s + reserved.air_s <= own.budget_air_s
 
     def _cost(self, cycles: float) -> Budget:
         own = self.hardware

@@ -253,6 +253,10 @@ class Planner:
         self.leave_reason = self.leave_reason or short
         return not short
 
+    def exchange_reserve(self, exchange_max_energy_j: float) -> Budget:
+        """Return the energy and the time that suffice for an exchange, even if its slots begin late."""
+        return self._rule.reserve(2, exchange_max_energy_j)
+
     def _expect_waiting(self, air_s: float) -> None:
         """Add the wait for slower devices to the expected costs, before any have been measured."""
         (self._waiting_air_s if self._announces_steps else self._exchange_air_s).mean += air_s

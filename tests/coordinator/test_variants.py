@@ -17,7 +17,7 @@ def build(*overrides):
 
 @pytest.mark.parametrize("name", METHODS)
 def test_every_method_can_be_compared_and_calibrated(name):
-    experiment = build(f"method={name}")
+    experiment = build(f"method={name}", *["stage=federated"] * bool(METHODS[name].fine_tuning))
     alone = variant(experiment, "isolated")
     assert (alone.aggregation.kind, alone.correction, alone.has_plain_messages) == ("none", "none", True)
     assert variant(experiment, "ideal").correction == experiment.correction

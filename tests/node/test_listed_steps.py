@@ -3,9 +3,11 @@
 import numpy as np
 import pytest
 
+import hearsay
 from coordinator.centralized import centralized
 from node.learning.privacy.accountant import plan_privacy
 from protocol.errors import BadInput
+from tests.node.aggregation.test_method_evaluation import logged
 from tests.support.rehearsal import rehearse, with_settings
 
 STEPS = [1, 4, 2, 3]
@@ -57,3 +59,16 @@ def test_centralized_baseline_takes_the_steps_of_all():
 def test_refusals(settings):
     with pytest.raises(BadInput, match=r"training\.local_steps"):
         with_settings(*settings)
+
+
+class LogsSteps(hearsay.Method):
+    """Logs the local steps that it is told."""
+
+    def update_(self, x, answers, step):
+        answers.mix_(x, step.size)
+        step.log(steps=step.experiment.training.local_steps)
+
+
+def test_a_custom_method_reads_the_steps_of_its_device():
+    found = rehearse(with_settings(LISTED, "rounds=1", f"aggregation.method={__name__}:LogsSteps"))
+    assert [logged(found, device, "steps") for device in range(4)] == [[steps] for steps in STEPS]

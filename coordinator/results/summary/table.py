@@ -37,7 +37,7 @@ _CONDITIONS = {
     "isolated": "devices train alone and exchange nothing",
     "ideal": "no packet loss, and also no airtime or radio energy",
     "faultless": "without the planned faults",
-    "centralized": "one device trains on the pooled data",
+    "centralized": "one device trains on the pooled data, and is scored on all test rows",
 }
 """What each condition of `--compare` changes."""
 
@@ -76,7 +76,7 @@ def summary_table(summary: SummaryFields) -> Table:
     if "isolated" in summary.compare and summary.has_local_tests:
         notes.append(
             "each device is tested only on data like its own, which favours isolated devices; "
-            "data.test_file gives sites a common test set"
+            "data.test_file gives sites a common test set, and data.test_mix = common does not deal it out"
         )
     if "isolated" in summary.compare and summary.base_stations > summary.compare["isolated"].base_stations:
         notes.append(

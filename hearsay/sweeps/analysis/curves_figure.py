@@ -118,7 +118,7 @@ def _as_text(text: str) -> str:
     return text.replace("$", r"\$")
 
 
-def caption(found: Curves) -> str:
+def caption(found: Curves, *, log_x: bool = False) -> str:
     """Return what a reader of the figure must know about its curves."""
     cells = ((name, one.run.value(found.x)) for name, seeds in found.rows for one in seeds if one.trace)
     notes = [interval_note(Counter(cells).values(), found.band)]
@@ -135,6 +135,8 @@ def caption(found: Curves) -> str:
         notes.append("points with a run that diverged are left out")
     if any(np.isinf(curve.x).any() for curve in found.curves):
         notes.append(f"points with {found.x} = inf are left out")
+    if log_x and any((curve.x <= 0).any() for curve in found.curves):
+        notes.append(f"the logarithmic axis leaves out points with {found.x} <= 0")
     if any(curve.is_held for curve in found.curves):
         notes.append("runs that end before others keep their last values")
     if any(curve.is_cut for curve in found.curves):

@@ -48,7 +48,7 @@ def may_deal_rows(experiment: Experiment) -> bool:
 
 
 def _adds_personal_layers(common: Sequence[Experiment], runs: Path | None) -> bool:
-    """Return whether the first runs with `model.local` would get common scores from an earlier release."""
+    """Return whether `model.local` is new to a study that keeps the common scores of an earlier release."""
     settings = (one.origins.settings.get(TEST_MIX) for one in common if one.model.local)
     is_unasked = any(setting and setting.rank is Rank.FORMER for setting in settings)
     return is_unasked and not any(one.model.local for one in _finished(runs))

@@ -143,9 +143,13 @@ class CustomMethod(Method):
             )
 
     def _informed(self, step: GossipStep) -> GossipStep:
+        experiment = self._experiment
+        if isinstance(steps := experiment.training.local_steps, tuple):  # methods compute with one number
+            training = experiment.training.model_copy(update={"local_steps": steps[step.device]})
+            experiment = experiment.model_copy(update={"training": training})
         return replace(
             step,
-            experiment=self._experiment,
+            experiment=experiment,
             loss=self.loss,
             decisions=self.decisions,
             _surroundings=self.surroundings,

@@ -76,7 +76,8 @@ class GossipStep:
     shares: Mapping[int, float] = field(default_factory=dict)
     """The weight of this device at each receiver. It differs from `weights` only on directed links."""
     experiment: Experiment = field(default=_DEFAULT_EXPERIMENT, repr=False)
-    """For a custom method: all settings of the run, such as `experiment.training.learning_rate`."""
+    """For a custom method: all settings of the run, such as `experiment.training.learning_rate`. Of a list
+    of `training.local_steps`, it has this device's number."""
     loss: float = nan
     """For a custom method: the mean training loss of this device in this round; NaN without local steps."""
     decisions: Mapping[int, Mapping[str, float]] = field(default_factory=dict)

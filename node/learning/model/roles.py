@@ -1,11 +1,13 @@
 """What each tensor of a module is in a run: a shared parameter, a shared statistic, local, or frozen."""
 
+import re
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 import torch
 from torch import nn
+from torch.nn.utils.parametrize import is_parametrized
 
 from node.learning.model.modes import tracks_statistics
 from node.learning.model.names import plain_name
@@ -52,7 +54,8 @@ def find_roles(
     """Return the roles in a module that is ready to train; raises BadInput for a pattern that fits nothing.
 
     local, shared: the patterns of `[model]`. changing: tensors that are known to change without a gradient.
-    dtypes: types of those that can be shared. layers_called: in the order of a forward pass, if it is known.
+    dtypes: types of those that can be shared. layers_called: the layers in the order in which a forward pass
+    uses their parameters, if that is known.
     """
     personal = _matching(module, "model.local", local, layers_called)
     learned = {*changing, *_matching(module, "model.shared", shared)}
@@ -80,7 +83,7 @@ def is_variance(name: str) -> bool:
 
 def _is_norm(layer: nn.Module) -> bool:
     """Return whether a layer normalises; the norms of torch and of other libraries share no base class."""
-    is_named = any("Norm" in kind.__name__ for kind in type(layer).__mro__)
+    is_named = any(re.search(r"Norm(ali[sz]ation)?(\dd)?$", kind.__name__) for kind in type(layer).__mro__)
     return is_named and not any(True for child in layer.children() for _ in child.parameters())
 
 
@@ -88,6 +91,12 @@ def _last_layer(layers: Iterable[nn.Module]) -> list[nn.Module]:
     """Return the last of some layers that trains parameters of its own, apart from norms, if there is one."""
     trained = (one for one in layers if any(p.requires_grad for p in one.parameters(recurse=False)))
     return [layer for layer in trained if not _is_norm(layer)][-1:]
+
+
+def _own_tensors(layer: nn.Module) -> list[torch.Tensor]:
+    """Return the tensors of a layer without those of its sublayers, also if they are parametrised."""
+    parametrised = layer.parametrizations.parameters() if is_parametrized(layer) else ()
+    return [*layer.parameters(recurse=False), *layer.buffers(recurse=False), *parametrised]
 
 
 def _matching(
@@ -107,8 +116,11 @@ def _matching(
     for pattern in patterns:
         if pattern in (LAST_LAYER, NORMS):
             layers = last if pattern == LAST_LAYER else filter(_is_norm, module.modules())
-            if not (tensors := [one for layer in layers for one in (*layer.parameters(), *layer.buffers())]):
-                raise BadInput(f"{key} = {pattern}: the model has no such layer with parameters; add one")
+            if not (tensors := [one for layer in layers for one in _own_tensors(layer)]):
+                raise BadInput(
+                    f"{key} = {pattern}: the model has no such layer with parameters; add one to your model, "
+                    "or set model.norm for a built-in one"
+                )
             found.update(tensors)
             continue
         fitting = [called[name] for name in names if fnmatchcase(name, pattern)]

@@ -1,7 +1,7 @@
 """Builds the model that an experiment names, built-in or custom, with its initial parameters."""
 
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 
 import torch
@@ -146,12 +146,32 @@ def _build_custom(
 
 
 def _layers_called(module: nn.Module, example: Callable[[], Inputs]) -> list[nn.Module]:
-    """Return the layers in the order of a forward pass; empty if only the task can call the model."""
+    """Return the layers in the order in which a forward pass uses their parameters.
+
+    The result is empty if only the task can call the model.
+    """
+    owners = {id(one): layer for layer in module.modules() for one in layer.parameters(recurse=False)}
     called: list[nn.Module] = []
-    with ExitStack() as hooks, evaluating(module), on_trial(module), torch.no_grad(), suppress(Exception):
-        for layer in module.modules():
-            hooks.enter_context(layer.register_forward_pre_hook(lambda one, _: called.append(one)))
-        forward(module, example())
+
+    class Recorder(TorchFunctionMode):
+        def __torch_function__(
+            self,
+            func: Callable[..., object],
+            types: object,
+            args: Sequence[object] = (),
+            kwargs: dict[str, object] | None = None,
+        ) -> object:
+            result = func(*args, **(kwargs or {}))
+            if isinstance(result, torch.Tensor | tuple):  # not for a parameter's dtype or device
+                called.extend(
+                    owners[id(one)] for one in (*args, *(kwargs or {}).values()) if id(one) in owners
+                )
+            return result
+
+    with evaluating(module), on_trial(module), torch.no_grad(), suppress(Exception):
+        inputs = example()
+        with Recorder():
+            forward(module, inputs)
         return called
     return []
 

@@ -15,6 +15,7 @@ _RESERVED = {
     "device_weights evaluate_every learning_rate local_steps momentum optimiser options "
     "schedule warmup_steps weight_decay",
     "graph": "area_m degree file kind options probability radius_m rows weights",
+    "mobility": "kind options",
     "radio": "access analog arq bad_packets bandwidth_hz burst_ber burst_packets burst_share "
     "carrier_hz cast code_rate coding_gain_db coherence_packets coherence_rounds "
     "doppler_hz fading interference interference_margin_db kind max_abs_value "

@@ -58,6 +58,8 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     yield from check_secure(experiment)
     yield from unmet
     training = experiment.training
+    if training.lists_steps and not training.fewest_local_steps:
+        yield "training.local_steps: each number of the list must be at least 1"
     if not (unmet or training.local_epochs) and experiment.overlap_steps > training.fewest_local_steps:
         yield Refusal(
             f"aggregation.overlap_steps = {experiment.overlap_steps}: an exchange must end within the next "

@@ -77,7 +77,7 @@ def limits_of(field: FieldInfo) -> str:
         if (bound := getattr(limit, name, None)) is not None
     ]
     finite = any(getattr(limit, "allow_inf_nan", None) is False for limit in metadata)
-    return " and ".join(["finite", *bounds] if finite else bounds)
+    return " and ".join(dict.fromkeys(["finite", *bounds] if finite else bounds))
 
 
 def _metadata_in(annotation: object) -> Iterator[object]:

@@ -37,7 +37,7 @@ class Preset(NamedTuple):
     tunable: Mapping[str, Value] = {}
     """Values that hold unless the file has its own."""
     optional: Mapping[str, Value] = {}
-    """The same for settings that need no effect, and whose values the file keeps for other methods."""
+    """Like `tunable`, but these settings may have no effect, and other methods keep the file's values."""
     fine_tuning: Mapping[str, Value] = {}
     """The settings of a further stage, which starts from the trained model; empty if there is none."""
 

@@ -19,6 +19,8 @@ type Layer = dict[str, Setting]
 RECIPE = "recipe"
 FINE_TUNING = "fine-tuning"
 """The name of the stage that a method adds."""
+FINE_TUNING_SHARE = 0.1
+"""The share of each budget that is kept for this stage."""
 FIRST_WITH_LAYERS = Release(0, 12)
 """In the folders of earlier releases, a stage is a part of the file, and an override may drop any setting."""
 
@@ -33,6 +35,8 @@ class Request(NamedTuple):
     listed: Sequence[str]
     """The entries of the recipe, including those whose settings the user has changed."""
     stage: str = ""
+    budget_share: float = 1.0
+    """The share of the budgets that this stage may spend; less than 1 if a method adds a stage."""
 
     @classmethod
     def read(
@@ -48,8 +52,9 @@ class Request(NamedTuple):
 
         common = {key: one for key, one in document.table.items() if key not in (stages.KEY, variants.TABLE)}
         written = dict(settings_in(common))
+        fine_tuning = _fine_tuning(document, [*overrides, *swept])
         upper = [
-            _stage_layer(document, variant, stage, written, _fine_tuning(document, [*overrides, *swept])),
+            _stage_layer(document, variant, stage, written, fine_tuning),
             _layer(variant.settings.items(), _variant_origin(variant)) if variant else {},
             _layer(map(parse_override, overrides), Origin(Rank.OVERRIDE, "override")),
             _layer(map(parse_override, swept), Origin(Rank.SWEPT, "axis of the sweep")),
@@ -64,7 +69,9 @@ class Request(NamedTuple):
             raise BadInput(
                 f'{source}: {RECIPE}: expected a list of settings, as in ["training.schedule=cosine"]'
             )
-        return cls(document, [_file_layer(document, written, listed, source), *upper], source, listed, stage)
+        layers = [_file_layer(document, written, listed, source), *upper]
+        share = FINE_TUNING_SHARE if stage == FINE_TUNING else 1 - FINE_TUNING_SHARE
+        return cls(document, layers, source, listed, stage, share if fine_tuning else 1.0)
 
     @property
     def recipe(self) -> dict[str, object]:
@@ -152,7 +159,8 @@ def _stage_layer(
             reason = f"unknown stage; {nearest(name, known)}" if known else "the file has no [[stage]]"
             raise BadInput(f"{document}: stage = {name}: {reason}")
         if known:
-            raise BadInput(f"{document}: has stages; choose one by --set stage=NAME: {', '.join(known)}")
+            what = "its method runs in stages" if fine_tuning else "has stages"
+            raise BadInput(f"{document}: {what}; choose one by --set stage=NAME: {', '.join(known)}")
         return {}
     number = list(known).index(name) + 1
     rank, table = Rank.STAGE if document.behaves_as >= FIRST_WITH_LAYERS else Rank.FILE, ""

@@ -475,7 +475,7 @@ class TaskSection(Section):
 
 LocalSteps: TypeAlias = Annotated[
     Annotated[int, Field(ge=0, le=1_000_000), Tag("number")]
-    | Annotated[tuple[Annotated[int, Field(ge=1, le=1_000_000)], ...], Field(min_length=1), Tag("list")]
+    | Annotated[tuple[Annotated[int, Field(ge=0, le=1_000_000)], ...], Field(min_length=1), Tag("list")]
     | Annotated[Literal["adaptive"], Tag("word")],
     Discriminator(lambda value: {str: "word", list: "list", tuple: "list"}.get(type(value), "number")),
 ]

@@ -97,8 +97,11 @@ def some_of(rng, features):
 @pytest.mark.usefixtures("few_sampled_rounds")
 def test_data_change_no_model_beyond_their_reach(seed, tmp_path):
     rng, method = Random(seed), [*METHODS][seed % len(METHODS)]  # noqa: S311
+    named = [f"method={method}", *["stage=federated"] * bool(METHODS[method].fine_tuning)]
+    if "model.local" in METHODS[method].defining:  # a layer must be left to share
+        named.append("model.hidden=[4]")
     changed, reached, settings = changed_and_reached(
-        tmp_path, rng, lambda: [f"method={method}", *rng.choice(RADIOS), *some_of(rng, FEATURES)]
+        tmp_path, rng, lambda: [*named, *rng.choice(RADIOS), *some_of(rng, FEATURES)]
     )
     assert changed <= reached, settings
 

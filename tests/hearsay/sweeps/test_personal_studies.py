@@ -15,6 +15,7 @@ from hearsay.sweeps.analysis.curves_figure import draw
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.tuned_grid import lay_out_sweep
 from protocol.errors import BadInput
+from protocol.experiment.files.toml_file import load_stages
 from protocol.host.bundled import EXAMPLES
 from tests.support.cli import invoke
 
@@ -133,8 +134,11 @@ def test_local_runs_beside_a_policy_or_a_budget(tmp_path, common, is_override):
 
 def test_the_average_of_personal_models_is_not_scored(tmp_path):
     assert invoke("init", tmp_path).exit_code == 0
+    file = tmp_path / "experiment.toml"
+    recipe = file.read_text().replace("recipe = [", 'recipe = ["training.evaluate=mean", ')
+    file.write_text(recipe.replace("[training]", '[training]\nevaluate = "mean"'))  # as release 0.11 wrote it
     axes = parse_axes(["method=two_bits,fedavg,local,fedper,fedbn,fedavg_ft"])
-    points = lay_out_sweep(tmp_path / "experiment.toml", (), axes).points
+    points = lay_out_sweep(file, (), axes).points
     assert {stage.training.evaluate for point in points for stage in point.stages} == {"split"}
 
 
@@ -194,3 +198,33 @@ def test_ticks_have_powers_of_ten_all_or_none(low, high):
     texts = [one.get_text() for one in ticks if one.get_text()]
     assert len(texts) > 1
     assert {"10^" in text for text in texts} == {low < 1e-4 or high >= 1e6}
+
+
+def test_spelling_out_the_default_mix_changes_nothing(tmp_path):
+    (file := tmp_path / "x.toml").write_text("")
+    assert mixes(file, "method=fedavg,fedper", overrides=["data.test_mix=auto"]) == [True, True]
+    assert mixes(file, "method=fedavg,fedper", overrides=["data.test_mix=own"]) == [True, True]
+    assert mixes(file, "method=fedavg,fedper", overrides=["data.test_mix=common"]) == [False, False]
+    with pytest.raises(BadInput, match=r"data\.test_mix"):
+        mixes(file, "data.test_mix=own,common")
+
+
+def test_fine_tuning_shares_the_budgets_with_the_training_before_it(tmp_path):
+    (file := tmp_path / "x.toml").write_text("devices = 2\nbudget = { joules = [1, 2], run_seconds = 10 }")
+    first, second = (one.budget for one in load_stages(file, ["method=fedavg_ft"]).values())
+    assert [a + b for a, b in zip(first.joules, second.joules, strict=True)] == pytest.approx([1, 2])
+    assert (first.run_seconds, second.run_seconds) == pytest.approx((9, 1))
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        (["--set=aggregation.server_trains=false"], "aggregation.server_trains"),
+        (["--compare=isolated"], "--compare"),
+    ],
+)
+def test_fine_tuning_refuses_what_would_compare_other_things(tmp_path, options, named):
+    (file := tmp_path / "x.toml").write_text('method = "fedavg_ft"')
+    result = invoke("run", file, *options, "--out", tmp_path / "run")
+    assert result.exit_code == 2
+    assert named in result.stderr.splitlines()[-1]

@@ -264,7 +264,6 @@ def test_names_stay_text(named, tmp_path):
     ("option", "line"),
     [
         ("--x=joules", "name a setting, or use --target"),
-        ("--x=graph.kind", "has the value complete; name a numeric setting"),
         ("--x=radio.snr_bd", "did you mean 'radio.snr_db'"),
         ("--x=radio.packet_loss", "name a setting that the runs vary; radio.packet_loss has no effect with"),
         ("--band=device", "--band device"),

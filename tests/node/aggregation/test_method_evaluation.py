@@ -149,3 +149,23 @@ def test_a_resumed_run_leaves_in_the_same_round():
 def test_refusals(setting, named):
     with pytest.raises(BadInput, match=f"step.evaluate.*{named}"):
         run(setting)
+
+
+class Greedy(hearsay.Method):
+    """Asks for more evaluations before the exchange than any budget pays for."""
+
+    def message(self, x, step):
+        step.log(last=[step.evaluate(x, 10) for _ in range(200)][-1])
+        return x
+
+    def update_(self, x, answers, step):
+        answers.mix_(x, step.size)
+        step.log(heard=len(list(answers.neighbours())))
+
+
+@pytest.mark.parametrize("budget", ["budget.joules=0.02", "budget.seconds=0.5"])
+def test_calls_leave_enough_for_the_exchange(budget):
+    found = rehearse(with_settings(f"aggregation.method={__name__}:Greedy", "radio.fading=none", budget))
+    for device in range(4):
+        assert isinf(logged(found, device, "last")[0])
+        assert logged(found, device, "heard")[0] == 2

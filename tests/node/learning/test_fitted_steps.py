@@ -116,7 +116,10 @@ def test_rounds_allow_for_the_reserve_of_many_retransmissions():
 @pytest.mark.parametrize(("others_s", "stays"), [(1.0, True), (9.0, False)])
 def test_earlier_waits_make_no_device_leave_if_stragglers_share_its_deadline(others_s, stays):
     experiment = fitted(budget={"seconds": [1.0, *[others_s] * 3]}, aggregation={"epoch_rounds": 1})
-    radio = SimpleNamespace(hardware=fleet(experiment)[0], meter=SimpleNamespace(spent_j=0.0, air_s=0.5))
+    radio = SimpleNamespace(
+        hardware=fleet(experiment)[0],
+        meter=SimpleNamespace(spent_j=0.0, air_s=0.5, aside=SimpleNamespace(energy_j=0.0, air_s=0.0)),
+    )
     estimate = make_cost_estimate(exchange_j=0, exchange_air_s=0.1, waiting_air_s=0.3, step_table=((9, 5.0),))
     assert (
         Planner(plan_terms(experiment, 0, radio.hardware), radio, estimate).can_continue_after(0, 0.0)

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import torch
 from torch import nn
 
 from node.workloads.data.scored_rows import dealt_rows
@@ -49,6 +50,35 @@ def test_layers_are_found_in_a_custom_model():
     custom = {"kind": f"{__name__}:HeadFirst", "shape": (4,)}
     assert personal_layers("<last>", **custom)[0] == {"head"}
     assert personal_layers("<norms>", **custom)[0] == {"body.1", "body.2", "scale"}
+
+
+class NormedLinear(nn.Linear):
+    """A head whose name resembles that of a norm."""
+
+
+class OtherHeads(nn.Module):
+    """Has a parameter of its own, and a head that is no plain linear layer."""
+
+    def __init__(self, num_classes, style):
+        super().__init__()
+        self.offset, self.body = nn.Parameter(torch.zeros(4)), nn.Linear(4, 6)
+        self.head = {
+            "subclass": NormedLinear(6, num_classes),
+            "parametrised": nn.utils.parametrizations.weight_norm(nn.Linear(6, num_classes)),
+            "functional": nn.ParameterList([torch.ones(6, num_classes)]),
+        }[style]
+
+    def forward(self, x):
+        x = self.body(x + self.offset).relu()
+        x = x @ self.head[0] if isinstance(self.head, nn.ParameterList) else self.head(x)
+        return x.to(self.offset.dtype)
+
+
+@pytest.mark.parametrize("style", ["subclass", "parametrised", "functional"])
+def test_the_last_layer_is_the_one_whose_parameters_are_used_last(style):
+    settings = Model(local=("<last>",), kind=f"{__name__}:OtherHeads", options={"style": style})
+    model = build(settings, (4,), 10, seed=1)
+    assert model.roles.personalised == {name for name, _ in model.module.head.named_parameters("head")}
 
 
 @pytest.mark.parametrize("kind", ["mlp", "cnn", "resnet20", "vit"])

@@ -138,7 +138,7 @@ def test_a_defence_is_dropped_only_by_the_variant_that_the_refusal_shows(loaded,
     experiment, _ = loaded("\n".join([DEFENDED, "[variants.A]", *lines]), "variant=A")
     assert experiment.aggregation.rule == "weighted_mean"
     begun = replace(read_experiment(TomlText(DEFENDED)), begun_by=Release(0, 11))
-    assert load(begun, [override]) == experiment
+    assert load(begun, [override, "data.test_mix=auto"]) == experiment
 
 
 def test_a_stage_that_would_drop_a_defence_is_named():

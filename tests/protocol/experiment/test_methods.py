@@ -17,16 +17,18 @@ def build(text="", overrides=(), swept=(), notes=None):
 
 
 def test_names_are_different_experiments():
-    assert len({build(f'method = "{name}"') for name in METHODS}) == len(METHODS)
+    stages = {name: ["stage=fine-tuning"] * bool(one.fine_tuning) for name, one in METHODS.items()}
+    assert len({build(f'method = "{name}"', stages[name]) for name in METHODS}) == len(METHODS)
 
 
 @pytest.mark.parametrize("name", METHODS)
 def test_swept_name_replaces_the_method_of_the_file(name):
     """Also one that is spelled out, with keys that only it takes."""
-    alone = build(f'method = "{name}"')
+    stage = ["stage=federated", "name=x"] * bool(METHODS[name].fine_tuning)
+    alone = build(f'method = "{name}"', stage)
     for text in ("", 'method = "two_bits"', dump(Experiment()), "codec.bits = 4\ntraining.sam_radius = 0.2"):
         if name != "dfedsam" or "0.2" not in text:  # which the file tunes
-            assert build(text, swept=[f"method={name}"]) == alone
+            assert build(text, stage, [f"method={name}"]) == alone
 
 
 def test_file_tunes_a_method():

@@ -61,7 +61,8 @@ CHANGING = {
 }
 """Every fourth plan has one of these graphs, in turn."""
 KINDS = ("kill", "pause", "slow", "mute", "partition", "corrupt")
-NAMES = (*methods.METHODS, *ROBUST_RULES)
+# Devices of `local` have no neighbours to lose, and each stage of `fedavg_ft` is a run of its own.
+NAMES = (*(name for name in methods.METHODS if name not in ("local", "fedavg_ft")), *ROBUST_RULES)
 """Every other plan has one of these, in turn."""
 VICTIMS = ("", "coordinator", "everything")
 PROGRAM = f"import atexit\ntry:\n    {HEARSAY}\nfinally:\n    atexit._run_exitfuncs()"
