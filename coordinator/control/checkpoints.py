@@ -44,12 +44,16 @@ class CheckpointSchedule:
         return members.to_active(CheckpointEvery(rounds=every)) if every else []
 
     def receive(self, report: Report, *, run_wall_s: float, rounds: int) -> int:
-        """Return, after a device's report, a new interval, 0 if it stays.
+        """Return, after a device's report, a new interval, 0 if it stays."""
+        return self.adapt(report.stages_wall_s.checkpoint, run_wall_s=run_wall_s, rounds=rounds)
+
+    def adapt(self, checkpoint_wall_s: float, *, run_wall_s: float, rounds: int) -> int:
+        """Return a new interval after a device has spent some time on a checkpoint; 0 if it stays.
 
         An interval is only ever doubled, so that all rounds with checkpoints still are common to all devices.
         run_wall_s: seconds since the first round. rounds: rounds done since then.
         """
-        took_s = self.worker_size * report.stages_wall_s.checkpoint
+        took_s = self.worker_size * checkpoint_wall_s
         if not self.is_automatic or run_wall_s < FIRST_WALL_S:
             return 0
         round_wall_s, before = run_wall_s / max(rounds, 1), self.every

@@ -1,7 +1,9 @@
 """What `hearsay bench latency` prints: the measured times, the bottleneck, and any prediction."""
 
+import shlex
 from collections.abc import Sequence
-from math import isnan, nan
+from itertools import pairwise
+from math import inf, isnan, nan
 from statistics import median
 
 from rich import box
@@ -11,23 +13,36 @@ from rich.text import Text
 
 from hearsay.bench.bottleneck import PARTS, bottleneck, channel_share, evaluation_share, share, slowest
 from hearsay.bench.latency import PICTURE, Bench
+from hearsay.bench.models import NAMES
 from hearsay.bench.period import misses_checkpoints
 from hearsay.bench.prediction import OVERLAP
-from hearsay.bench.record import BenchRecord, CaseRecord, Prediction, middle, over_limit
+from hearsay.bench.record import (
+    BenchRecord,
+    CaseRecord,
+    Prediction,
+    middle,
+    over_limit,
+    period_wall_s,
+    step_wall_s,
+)
 from hearsay.bench.table import LOCK_MARK, LOCK_NOTE, Row, filled, milliseconds, or_dash, print_details
+from hearsay.sweeps.analysis.grouping import differing
+from protocol.experiment.files.toml_text import key_of
 from protocol.wording import count, duration
 
 MIN_CHECKPOINTS_SHARE = 0.005
 """Checkpoints get a column from this share of a round on, which is shown as 1 %."""
 PERIOD_TITLE = "From round to round, with evaluations and checkpoints"
 PREDICTION_NOTE = (
-    "The link is lossless, and computing takes as long as on this host. Another codec also computes longer, "
-    "and each change may affect the loss. Overlap only as many steps as an exchange lasts on your devices."
+    "Each device and the coordinator have such a link, without losses, and a core like one of this host. "
+    "Indented rows lack the computing of their change, and each change may affect the loss."
 )
 
 
-def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: bool = False) -> None:
-    """Draw and print a record with at least one case, and name the files that were written."""
+def print_bench(
+    record: BenchRecord, made: Bench, console: Console, *, details: bool = False, typed: Sequence[str] = ()
+) -> None:
+    """Draw and print a record with at least one case, and name its files; typed: the command's arguments."""
     from hearsay.bench.figure import draw  # loads matplotlib: only after the measurement
 
     draw(record, made.folder / PICTURE)
@@ -39,6 +54,8 @@ def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: 
             console.print(Text(warning))
     cores = f", {count(record.environment.num_cores, 'core')}" if made.launcher.starts_devices else ""
     console.print(Text(title(record) + cores), answer_table(record))
+    for refused in record.refused:
+        console.print(Text(f"{refused.choice}: refused: {refused.reason}"))
     if any(case.bound_by_interpreter_lock for case in record.cases) and not details:
         console.print(Text(LOCK_NOTE))
     console.print()
@@ -47,25 +64,82 @@ def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: 
         for note in _period_notes(record, made):
             console.print(Text(note))
         console.print()
-    console.print(Text(sentence(record, made)))
     if record.link:
-        console.print()
         console.print(Text(f"Predicted, not measured, for {record.link}"), prediction_table(record))
         console.print(Text(PREDICTION_NOTE))
+    else:
+        console.print(Text(sentence(record, made)))
     lines = [f"figure: {made.folder / PICTURE}", f"data: {made.record_file}"]
     if made.interrupt.count:
         num_done = sum(len(case.measurements) for case in record.cases)
         num_runs = len(made.request.cases) * made.request.repeats
         lines.append(f"interrupted: {num_done} of {num_runs} runs were finished and are kept")
+    if record.link:
+        lines += ["", *_comparison_by_score(record, typed), link_verdict(record)]
     console.print(Text("\n".join(lines)), soft_wrap=True)
+
+
+def link_verdict(record: BenchRecord) -> str:
+    """Return the sentence on the case that is fastest on the link, to any target or else per local step."""
+    case = _fastest(record)
+    unchanged, *changes = case.measurements[0].predictions
+    name = _label(case, _varying(record))
+    text = f"{milliseconds(step_wall_s(case))} ms per local step"
+    if case.rounds_to_target:
+        text = f"{duration(_target_wall_s(case))} to a score of {record.target:g}, at {text}"
+    text = f"Fastest on this link: {name}, with {text}" if name else f"On this link: {text}"
+    text += f"; it is limited by {unchanged.limit}"
+    if changes:
+        best = min(changes, key=lambda one: one.period_wall_s)
+        text += (
+            f"; --set {best.override} would save up to {1 - best.period_wall_s / unchanged.period_wall_s:.0%}"
+        )
+    return f"{text}."
+
+
+def _comparison_by_score(record: BenchRecord, typed: Sequence[str]) -> list[str]:
+    """Return the lines with the command that also trains the cases to a score, unless it cannot be run."""
+    scores = [score for case in record.cases if (score := case.measurements[0].score) is not None]
+    if record.target is not None or record.is_built_in or len(scores) < 2:
+        return []
+    end = typed.index("--") if record.command else len(typed)
+    own = [
+        word
+        for before, word in pairwise(("", *typed[:end]))
+        if "--out" not in (before, word.partition("=")[0])
+    ]
+    command = shlex.join(
+        ["hearsay", "bench", "latency", *own, "--target", f"{median(scores):.2g}", *typed[end:]]
+    )
+    return [
+        "A fast round may learn less. To compare the cases by their time to a score, run:",
+        f"  {command}",
+    ]
+
+
+def _fastest(record: BenchRecord) -> CaseRecord:
+    return min(record.cases, key=lambda case: (_target_wall_s(case), step_wall_s(case)))
+
+
+def _target_wall_s(case: CaseRecord) -> float:
+    return (case.rounds_to_target or inf) * period_wall_s(case)
+
+
+def _target_cell(record: BenchRecord, case: CaseRecord) -> Row:
+    if record.target is None:
+        return {}
+    return {
+        f"to {record.target:g}": duration(_target_wall_s(case)) if case.rounds_to_target else "not reached"
+    }
 
 
 def title(record: BenchRecord) -> str:
     """Return the title of the table, with what all cases have in common."""
     varying = _varying(record)
     first = _traits(record.cases[0])
+    first |= {key_of(one): one for one in record.cases[0].case.settings}
     first["devices"] += " device" if first["devices"] == "1" else " devices"
-    if record.is_built_in and first["params"] != "quickstart":
+    if record.is_built_in and first["params"] not in NAMES:
         first["params"] += " parameters"
     first["radio"] += " radio"
     first["launcher"] = "in containers" if first["launcher"] == "compose" else ""
@@ -95,9 +169,9 @@ def sentence(record: BenchRecord, made: Bench) -> str:
     case = slowest(record)
     num_cores = record.environment.num_cores if made.launcher.starts_devices else None
     found = bottleneck(case, made.request.experiments[case.case], num_cores, is_built_in=record.is_built_in)
-    where = " on this host" if record.link else ""
+    where = ""
     if varying := _varying(record):
-        where = f" {'in' if found.is_healthy else 'of'} the slowest case ({_label(case, varying)}){where}"
+        where = f" {'in' if found.is_healthy else 'of'} the slowest case ({_label(case, varying)})"
     return f"{'Healthy' if found.is_healthy else 'Bottleneck'}{where}: {found.text}."
 
 
@@ -124,6 +198,7 @@ def _traits(record: CaseRecord) -> dict[str, str]:
         "devices": str(case.devices),
         "params": case.params,
         "method": case.method,
+        **{key_of(one): one.partition("=")[2] for one in case.settings},
         "processor": record.processor,
         "transport": record.labelled.transport + (LOCK_MARK if record.bound_by_interpreter_lock else ""),
         "radio": case.radio,
@@ -133,14 +208,14 @@ def _traits(record: CaseRecord) -> dict[str, str]:
 
 def _varying(record: BenchRecord) -> list[str]:
     traits = [_traits(case) for case in record.cases]
-    return [name for name in traits[0] if len({one[name] for one in traits}) > 1]
+    return differing(traits)
 
 
 def _label(case: CaseRecord, varying: list[str]) -> str:
     traits = _traits(case)
     if varying == ["devices"]:
         return f"{traits['devices']} devices"
-    return ", ".join(traits[name] for name in varying)
+    return ", ".join(traits.get(name, "-") for name in varying)
 
 
 def _labels(record: BenchRecord) -> list[str]:
@@ -155,13 +230,14 @@ def period_table(record: BenchRecord) -> Table:
         | {"evaluation": or_dash(evaluation_share(case) or None, ".0%")}
         | {"channel": or_dash(channel_share(case) or None, ".0%")}
         | _total_cell(record, middle(case, lambda m: m.projected_wall_s))
+        | ({} if record.link else _target_cell(record, case))
         for case in record.cases
     ]
     return _table(record, rows, _labels(record))
 
 
 def prediction_table(record: BenchRecord) -> Table:
-    """Return the predicted period of each case, and below it those with other settings."""
+    """Return the predicted period of each case, and below the fastest one those with other settings."""
     rows, labels = [], []
     for case, label in zip(record.cases, _labels(record), strict=True):
         repeats: dict[str, list[Prediction]] = {}
@@ -171,10 +247,14 @@ def prediction_table(record: BenchRecord) -> Table:
                 change = OVERLAP if prediction.override.startswith(OVERLAP) else prediction.override
                 repeats.setdefault(change, []).append(prediction)
         for change, found in repeats.items():
+            if change and case is not _fastest(record):  # the changes of all cases would hide the cases
+                continue
             labels.append(f"  {found[-1].override}" if change else label or "unchanged")
             row = _period_cells(case, median(one.period_wall_s for one in found))
             row["link"] = f"{median(one.link_wall_s / one.period_wall_s for one in found):.0%}"
-            rows.append(row | _total_cell(record, median(one.projected_wall_s or nan for one in found)))
+            row |= _total_cell(record, median(one.projected_wall_s or nan for one in found))
+            to_target = _target_cell(record, case)
+            rows.append(row | (dict.fromkeys(to_target, "") if change else to_target))
     return _table(record, rows, labels)
 
 

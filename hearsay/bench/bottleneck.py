@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from coordinator.results.summary.evaluation_cost import EVALUATE_LESS, longest_process_wall_s
 from hearsay.bench.cases import changed
-from hearsay.bench.record import BenchRecord, CaseRecord, Measurement, Times, middle
+from hearsay.bench.record import BenchRecord, CaseRecord, Measurement, Times, middle, step_wall_s
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import worker_size
@@ -75,11 +75,7 @@ def channel_share(case: CaseRecord) -> float:
 
 def slowest(record: BenchRecord) -> CaseRecord:
     """Return the case with the longest time per step."""
-    return max(record.cases, key=lambda case: middle(case, _step_wall_s))
-
-
-def _step_wall_s(measurement: Measurement) -> float:
-    return measurement.usual_period_wall_s / (measurement.local_steps or 1)
+    return max(record.cases, key=step_wall_s)
 
 
 def _training_wall_s(measurement: Measurement) -> float:

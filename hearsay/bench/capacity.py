@@ -15,7 +15,7 @@ from coordinator.launch.resources.footprint import (
 from coordinator.launch.resources.gpus import query_gpus, tried
 from coordinator.launch.resources.placement import candidates, place_run
 from hearsay.bench.cases import Case, Request
-from hearsay.bench.models import NUM_FEATURES, QUICKSTART, hidden_layers, num_parameters
+from hearsay.bench.models import NAMES, NUM_FEATURES, hidden_layers, num_parameters
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.memory import require_free_memory
@@ -51,7 +51,7 @@ def require_capacity(request: Request, interrupt: Interrupt, *, is_local: bool) 
 
 def _require_memory(request: Request, *, is_local: bool) -> None:
     """Check the baseline, and then the run, that needs most of the host's memory."""
-    sized = {case: wanted for case, wanted in request.experiments.items() if case.params != QUICKSTART}
+    sized = {case: wanted for case, wanted in request.experiments.items() if case.params not in NAMES}
     _require_most({case: _baseline_bytes(case) for case in sized})
     if is_local:
         _require_most({case: _run_bytes(case, sized[case]) for case in sized if not case.needs_gpus})

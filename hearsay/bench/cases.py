@@ -8,7 +8,7 @@ from typing import Literal, TypeAlias, get_args
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.models import Strict
 from hearsay.bench.link import Link
-from hearsay.bench.models import NUM_FEATURES, QUICKSTART, hidden_layers
+from hearsay.bench.models import IMAGE_MODELS, NUM_FEATURES, QUICKSTART, hidden_layers
 from hearsay.deploy.compose_input import ComposeInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
@@ -60,6 +60,8 @@ class Case(Size):
     """A value of `--method`; empty without that option."""
     processor: str = ""
     """A value of `--processor`; empty without that option."""
+    settings: tuple[str, ...] = ()
+    """Its values of the other axes, as `KEY=VALUE`."""
 
     @property
     def needs_gpus(self) -> bool:
@@ -73,6 +75,11 @@ class Case(Size):
         return f"{way} in compose" if self.launcher == "compose" else way
 
     @property
+    def variation(self) -> str:
+        """The method and the values of the other axes."""
+        return ", ".join(filter(None, (self.method, *self.settings)))
+
+    @property
     def local(self) -> "Case":
         """The same case without containers."""
         return self.model_copy(update={"launcher": "local"})
@@ -83,7 +90,15 @@ class Case(Size):
         return Size(devices=self.devices, params=self.params)
 
     def __str__(self) -> str:
-        return ", ".join(filter(None, (str(self.size), self.method, self.way, self.radio)))
+        return ", ".join(filter(None, (str(self.size), self.variation, self.way, self.radio)))
+
+
+class Refused(Strict):
+    """A combination of the axes that cannot be measured."""
+
+    choice: str
+    """Its options and settings."""
+    reason: str
 
 
 @dataclass(frozen=True)
@@ -105,6 +120,9 @@ class Request:
     """The rounds of that file, unless a script's loop decides them."""
     link: Link | None = None
     """The link for which the cases are predicted."""
+    refused: tuple[Refused, ...] = ()
+    target: float | None = None
+    """The score to which each case is also trained."""
 
     @property
     def is_built_in(self) -> bool:
@@ -150,8 +168,9 @@ def experiment(case: Case, rounds: int) -> Experiment:
     """Return the experiment of a case; raises BadInput."""
     source = f"hearsay bench: {case}"
     plain = parse(settings(case, rounds), source=source)
-    overrides = [f"method={case.method}", f"radio.kind={case.radio}"]  # the radio outranks a method's own
-    return changed(plain, overrides, source) if case.method else plain
+    # The radio outranks a method's own.
+    overrides = [f"method={case.method}", f"radio.kind={case.radio}"] if case.method else []
+    return changed(plain, [*overrides, *case.settings], source) if case.variation else plain
 
 
 def changed(wanted: Experiment, overrides: Sequence[str], source: str = "hearsay bench") -> Experiment:
@@ -166,15 +185,18 @@ def settings(case: Case, rounds: int) -> Table:
     Links do not fade and have the same SNR, so that percentiles describe the host. A round in a deep fade
     takes long, since every flipped bit is drawn, and the number of such rounds would depend on the seed.
     """
-    image = case.params == QUICKSTART
-    synthetic: Table = {
-        "kind": "synthetic",
-        "num_features": NUM_FEATURES,
-        "num_samples": max(2000, 64 * case.devices),
-    }
-    digits: Table = {"kind": "digits"}
+    has_digits = case.params == QUICKSTART
+    data: Table = {"kind": "digits"}
     model: Table = {"kind": "cnn"}
-    if not image:
+    if case.params in IMAGE_MODELS:
+        data = {"kind": "node.bench.images:random_images", "options": {"num_samples": 32 * case.devices}}
+        model = {"kind": case.params}
+    elif not has_digits:
+        data = {
+            "kind": "synthetic",
+            "num_features": NUM_FEATURES,
+            "num_samples": max(2000, 64 * case.devices),
+        }
         model = {"kind": "mlp", "norm": "none", "hidden": list(hidden_layers(case.params))}
     radio: Table = {"kind": case.radio}
     if case.radio != "ideal":  # a file may not have settings without effect
@@ -183,10 +205,10 @@ def settings(case: Case, rounds: int) -> Table:
         "name": "bench",
         "devices": case.devices,
         "rounds": rounds,
-        "data": (digits if image else synthetic) | {"max_test_samples": 1},
+        "data": data | {"max_test_samples": 1},
         "model": model,
         # 128 devices have 11 digits each: a batch of 8 is one that every device can fill.
-        "training": {"local_steps": 1, "evaluate_every": 0, "batch_size": 8 if image else 32},
+        "training": {"local_steps": 1, "evaluate_every": 0, "batch_size": 8 if has_digits else 32},
         "aggregation": {"correction": "none"},  # as the baseline
         "graph": {"kind": "ring"},
         "radio": radio,

@@ -1,7 +1,7 @@
 """`hearsay bench latency`: checks the host, measures the cases of its options, and prints the answer."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
@@ -23,8 +23,13 @@ from protocol.host.notes import note
 from protocol.wording import count
 
 
-def measure_latency(options: Options, out: Path | None, *, details: bool, as_json: bool) -> int:
-    """Measure and print all cases, and return the exit code; raises BadInput or RunError."""
+def measure_latency(
+    options: Options, out: Path | None, typed: Sequence[str], *, details: bool, as_json: bool
+) -> int:
+    """Measure and print all cases, and return the exit code; raises BadInput or RunError.
+
+    typed: the arguments of the command, from which it proposes the next one.
+    """
     request, listen = parse_request(options), options.listen
     launcher = ExternalLauncher(listen, secret=options.secret) if listen else LocalLauncher()
     require_torch()
@@ -42,7 +47,7 @@ def measure_latency(options: Options, out: Path | None, *, details: bool, as_jso
         if record.cases:
             if as_json:
                 sys.stdout.write(record.model_dump_json() + "\n")
-            print_bench(record, bench, open_console(stderr=as_json), details=details)
+            print_bench(record, bench, open_console(stderr=as_json), details=details, typed=typed)
         else:
             sys.stderr.write("hearsay: interrupted before a run was finished; nothing was kept\n")
     return EXIT_SIGNAL + interrupt.number if interrupt.count else 0

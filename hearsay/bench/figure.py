@@ -29,7 +29,7 @@ from coordinator.results.figures.drawing import (
     ticks_at,
 )
 from hearsay.bench.bottleneck import share
-from hearsay.bench.record import BenchRecord, CaseRecord, middle, shown_stages
+from hearsay.bench.record import BenchRecord, CaseRecord, middle, shown_stages, step_wall_s
 from protocol.arrays import Floats
 
 PLOTTED_LIMITS: dict[str, tuple[str, Dash]] = {
@@ -47,16 +47,19 @@ def draw(record: BenchRecord, path: Path) -> None:
     params = list(dict.fromkeys(case.case.params for case in record.cases))
     has_curves = len({case.case.devices for case in record.cases}) > 1
     row_height = 4.6 if has_curves else 1.6 + 0.35 * len(record.cases) / len(params)
-    width = 19 if has_curves else 11
+    num_columns = (4 if has_curves else 2) + bool(record.link)
+    width = (19 if has_curves else 11) + 5 * bool(record.link)
     figure = Figure(figsize=(width, 1.2 + row_height * len(params)), dpi=120, layout="constrained")
     noisy = next((f"\n{fill(warning, 12 * width)}" for warning in record.noise_warnings), "")
     title = f"Wall-clock time of a round, medians over repeats ({_repeats(record)}) of {record.rounds} rounds"
     set_headline(figure, f"{title}\n{record.environment.machine}{noisy}", RED if noisy else INK)
-    rows = figure.subplots(len(params), 4 if has_curves else 2, squeeze=False)
+    rows = figure.subplots(len(params), num_columns, squeeze=False)
     for row, size in zip(rows, params, strict=True):
         cases = [case for case in record.cases if case.case.params == size]
         name = f"{size} ({cases[0].num_parameters:,} parameters)"
         _draw_stages(row[1], cases)
+        if record.link:
+            _draw_predictions(row[-1], cases, str(record.link))
         if not has_curves:
             _draw_bars(row[0], record, cases, name)
             continue
@@ -117,6 +120,13 @@ def _draw_bars(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], nam
         baseline_ms = 1e3 * median(one.baseline_wall_s for one in limits)
         axes.axvline(baseline_ms, color=COLOURS[1], linestyle=DASHES[1], label="baseline")
         _legend_below(axes, 1)
+
+
+def _draw_predictions(axes: Axes, cases: Sequence[CaseRecord], link: str) -> None:
+    """Draw the predicted time per local step of every case."""
+    dress(axes, "predicted", f"ms per local step, for\n{link}", "")
+    y = label_rows(axes, [f"{case.case.devices}, {_label(case)}" for case in cases])
+    axes.barh(y, [1e3 * step_wall_s(case) for case in cases], color=COLOURS[2], height=0.75)
 
 
 def _draw_stages(axes: Axes, cases: Sequence[CaseRecord]) -> None:
@@ -181,7 +191,7 @@ def _lines(cases: Sequence[CaseRecord]) -> list[list[CaseRecord]]:
 
 def _label(case: CaseRecord) -> str:
     lock = ", one process" if case.bound_by_interpreter_lock else ""
-    return ", ".join(filter(None, (case.case.method, case.labelled.way, case.case.radio))) + lock
+    return ", ".join(filter(None, (case.case.variation, case.labelled.way, case.case.radio))) + lock
 
 
 def _scale_devices(axes: Axes, cases: Sequence[CaseRecord]) -> None:

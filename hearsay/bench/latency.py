@@ -16,13 +16,20 @@ from coordinator.launch.scripts.launcher import ScriptLauncher
 from coordinator.results.folder.machine import describe_machine, describe_versions
 from coordinator.run import HERE
 from hearsay.bench.cases import WARMUP_ROUNDS, Case, Request, Size, Step, order
-from hearsay.bench.measure import RunMeasurement, cold_startup_wall_s, measure_containers, measure_run
+from hearsay.bench.measure import (
+    RunMeasurement,
+    cold_startup_wall_s,
+    measure_containers,
+    measure_run,
+    rounds_to_target,
+)
 from hearsay.bench.models import PARAMS, hidden_layers
 from hearsay.bench.prediction import predict
 from hearsay.bench.program import output_of
 from hearsay.bench.record import RECORD, BenchRecord, CaseRecord, Environment, Limits, SizeRecord, write
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.toml_text import key_of
 from protocol.host.system import busy_cores, num_cores, total_memory_bytes
 from protocol.wording import name_devices
 
@@ -67,6 +74,8 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
         cold_startup_wall_s=None,
         planned_rounds=request.planned_rounds,
         link=request.link,
+        refused=request.refused,
+        target=request.target,
         base_image=next((source.base_image for source in request.sources.values()), ""),
     )
     step = Step(0, request.cases[0])
@@ -81,6 +90,11 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
             if record.cases:
                 write(record, bench.record_file)
             note(step)
+        for number, case in enumerate(record.cases if request.target is not None else ()):
+            step = Step(0, case.case)
+            cases = (*record.cases[:number], _with_target(bench, case), *record.cases[number + 1 :])
+            record = record.model_copy(update={"cases": cases})
+            write(record, bench.record_file)
     except Interrupted:
         pass
     except RunError as error:
@@ -107,7 +121,7 @@ def _measured(bench: Bench, record: BenchRecord, step: Step) -> BenchRecord:
                 "GPU before hearsay.join, or use --processor cpu"
             )
         wanted = bench.request.experiments[step.what]
-        measured = _projected(measured, wanted, record)
+        measured = _projected(measured, step.what, wanted, record)
         return record.model_copy(update={"cases": _with_case(record.cases, step.what, wanted, measured)})
     limits = measure_limits(step.what, rounds=rounds, repeat=step.repeat, interrupt=interrupt)
     return record.model_copy(update={"sizes": _with_limits(record.sizes, step.what, limits)})
@@ -118,11 +132,35 @@ def _measure_case(bench: Bench, case: Case, repeat: int) -> RunMeasurement:
     wanted, source, rounds = request.experiments[case], request.sources.get(case), request.rounds
     if case.launcher == "compose":
         return measure_containers(wanted, source, folder, repeat=repeat, interrupt=interrupt, rounds=rounds)
-    launcher = ScriptLauncher(request.script, is_one_of_many=True) if request.script else bench.launcher
-    return measure_run(wanted, folder, repeat=repeat, interrupt=interrupt, launcher=launcher, rounds=rounds)
+    return measure_run(
+        wanted,
+        folder,
+        repeat=repeat,
+        interrupt=interrupt,
+        launcher=_launcher(bench),
+        rounds=rounds,
+        own_work=request.link is not None,
+    )
 
 
-def _projected(measured: RunMeasurement, wanted: Experiment, record: BenchRecord) -> RunMeasurement:
+def _launcher(bench: Bench) -> Launcher:
+    script = bench.request.script
+    return ScriptLauncher(script, is_one_of_many=True) if script else bench.launcher
+
+
+def _with_target(bench: Bench, case: CaseRecord) -> CaseRecord:
+    """Train a case for all its rounds, and add those that it needs to reach the target."""
+    request = bench.request
+    assert request.target is not None
+    wanted = request.experiments[case.case]
+    whole = wanted.model_copy(update={"rounds": request.planned_rounds or wanted.rounds})
+    rounds = rounds_to_target(whole, request.target, bench.folder, bench.interrupt, _launcher(bench))
+    return case.model_copy(update={"rounds_to_target": rounds})
+
+
+def _projected(
+    measured: RunMeasurement, case: Case, wanted: Experiment, record: BenchRecord
+) -> RunMeasurement:
     """Add the time of the whole run, and the predictions for a link."""
     one = measured.measurement
     if rounds := record.planned_rounds:
@@ -133,7 +171,11 @@ def _projected(measured: RunMeasurement, wanted: Experiment, record: BenchRecord
         one = one.model_copy(update={"projected_wall_s": total_s})
     if record.link and measured.traffic:
         predictions = predict(one, measured.traffic, wanted, record.link, rounds)
-        one = one.model_copy(update={"predictions": predictions})
+        swept = set(map(key_of, case.settings))  # their values are measured, with their computing
+        kept = tuple(
+            found for found in predictions if not found.override or key_of(found.override) not in swept
+        )
+        one = one.model_copy(update={"predictions": kept})
     return replace(measured, measurement=one)
 
 

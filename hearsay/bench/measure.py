@@ -5,8 +5,9 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
+from math import isfinite
 from pathlib import Path
-from statistics import median
+from statistics import fmean, median
 
 import numpy as np
 
@@ -25,9 +26,11 @@ from hearsay.bench.record import STAGES, Measurement, Quantiles, Times
 from hearsay.bench.request import MIN_ROUNDS
 from hearsay.bench.traffic import Traffic, traffic_of
 from hearsay.deploy.compose_input import ComposeInput
+from hearsay.sweeps.analysis.target import costs_to
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.benchmarking import benchmarking
+from protocol.host.storage.run_files import CHECKPOINTS
 from protocol.wire.messages.from_device import Report
 
 GRACE_WALL_S = 600.0
@@ -52,16 +55,18 @@ def measure_run(
     interrupt: Interrupt,
     launcher: Launcher = HERE,
     rounds: int = 0,
+    own_work: bool = False,
 ) -> RunMeasurement:
     """Run an experiment once, in a temporary run folder below folder; its first rounds are the warm-up.
 
     rounds: those to measure, after which scripts are stopped; by default all others of the experiment.
+    own_work: whether the time in which a device has no core counts as waiting.
     Raises Interrupted, BadInput if a script ends earlier, or RunError if the times are not valid.
     """
     rounds = rounds or wanted.rounds - WARMUP_ROUNDS
     probe = Probe(wanted, sees_devices=launcher.starts_devices, num_rounds=WARMUP_ROUNDS + rounds)
     stop = _Stop(interrupt, probe) if wanted.has_script else interrupt
-    with run_folder(folder) as place, benchmarking():
+    with run_folder(folder) as place, benchmarking(own_work=own_work):
         outcome = run(wanted, place, lambda: nullcontext(probe), stop, launcher)
         if interrupt.count and not (wanted.has_script and probe.has_all_rounds):
             raise Interrupted
@@ -142,6 +147,18 @@ def measure_containers(
         return _read(outcome, wanted, None, repeat, rounds)
 
 
+def rounds_to_target(
+    wanted: Experiment, target: float, folder: Path, interrupt: Interrupt, launcher: Launcher
+) -> int | None:
+    """Run a whole experiment; return the rounds until it first reaches a score, or None if it never does."""
+    with run_folder(folder) as place:
+        run(wanted, place, lambda: nullcontext(Probe(wanted, sees_devices=False)), interrupt, launcher)
+        if interrupt.count:
+            raise Interrupted
+        costs = costs_to(target, place)
+    return costs and costs.rounds_to_target
+
+
 def cold_startup_wall_s(wanted: Experiment, folder: Path, interrupt: Interrupt) -> float:
     """Run one round of an experiment; return its start-up in seconds, which includes loading torch.
 
@@ -181,6 +198,7 @@ def _read(
     usage = probe.usage(WARMUP_ROUNDS) if probe else None
     sees_devices = probe is not None and probe.sees_devices
     period = period_of(outcome.history, wanted, rounds)
+    checkpoint_bytes = [file.stat().st_size for file in outcome.folder.glob(f"{CHECKPOINTS}/*.safetensors")]
     measurement = Measurement(
         repeat=repeat,
         all_devices=times(reports),
@@ -203,12 +221,13 @@ def _read(
         training_wall_s=period.training_wall_s,
         channel_wall_s=channel_wall_s(outcome.history, wanted, rounds),
         lateness=missed_deadlines(outcome.history, wanted),
+        score=summary.score_mean if isfinite(summary.score_mean or 0) else None,
     )
     return RunMeasurement(
         measurement,
         summary.num_parameters,
         frame_bytes=outcome.history.started.payload_bytes,
-        traffic=traffic_of(outcome.history, rounds),
+        traffic=traffic_of(outcome.history, rounds, round(fmean(checkpoint_bytes or [0]))),
     )
 
 

@@ -16,17 +16,20 @@ MAX_PARAMETERS = 10**10
 
 _NAMED = {"100k": (126,), "1.6M": (1000, 800)}
 """Hidden layers of the models of `node.bench.baseline`; a test compares the two."""
-PARAMS = (*_NAMED, QUICKSTART)
+IMAGE_MODELS = ("cnn", "mlp", "resnet20", "vit")
+"""Values of `model.kind`, which get random images of the size of CIFAR-10."""
+NAMES = (QUICKSTART, *IMAGE_MODELS)
+PARAMS = (*_NAMED, *NAMES)
 _FACTORS = {"B": 10**9, "M": 10**6, "k": 10**3}
 _SIZE = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,9})?(?:e[0-9]{1,2})?)([kmbg]?)")
 
 
 def parse_params(text: str) -> str:
     """Return a value of `--params` in its usual spelling, such as 2.5M for 2500k; raises BadInput."""
-    if text == QUICKSTART:
+    if text in NAMES:
         return text
     number = _count(text)
-    if number is None and text.isalpha():
+    if number is None and text[:1].isalpha():
         raise BadInput(f"--params {text}: expected a size such as 25M; {nearest(text, PARAMS)}")
     if number is None or not MIN_PARAMETERS <= number <= MAX_PARAMETERS:
         raise BadInput(f"--params {text}: expected a number of parameters from 1k to 10B, such as 25M")

@@ -1,17 +1,23 @@
-"""Predicts a measured run on the link of `--link`: as it is, with overlap, and with compression."""
+"""Predicts a measured run on the link of `--link`: as it is, and with changes that would shorten it."""
 
 from math import ceil, isfinite
+from statistics import fmean
 
 from hearsay.bench.cases import changed
 from hearsay.bench.link import Link
 from hearsay.bench.record import Measurement, Prediction
 from hearsay.bench.traffic import Traffic
+from hearsay.bench.uploads import checkpoints_wall_s, ending_wall_s, evaluation_wall_s
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 
 OVERLAP = "aggregation.overlap_steps"
 CODECS = ("int8", "rotated")
 """The codecs that are tried, if the experiment accepts them and they shorten its frames."""
+WITHOUT_UPLOADS = ("training.evaluate=split", "runtime.site_files=local")
+MIN_GAIN = 0.02
+"""The share of the period that a change must save to be listed."""
+_WORK, _EVALUATION = "the computing of the devices", "the evaluation"
 
 
 def require_predictable(experiment: Experiment) -> None:
@@ -40,34 +46,68 @@ def predict(
 
     rounds: those of the whole run, if they are known.
     """
-    local_s = measured.usual_period_wall_s
-    step_s = _step_wall_s(measured)
+    step_s = fmean(one.step_wall_s for one in traffic.rounds)
     predictions: list[Prediction] = []
     # Each overlapped step costs some progress, so no more are suggested than the exchange lasts.
     num_steps = ceil(traffic.wall_s(experiment, link) / step_s) if step_s else 0
     overlap = f"{OVERLAP}={min(num_steps, ceil(measured.local_steps or 0))}"
-    for override in ("", overlap, *(f"codec.kind={kind}" for kind in CODECS)):
+    for override in ("", overlap, *(f"codec.kind={kind}" for kind in CODECS), *WITHOUT_UPLOADS):
         try:
             variant = changed(experiment, [override]) if override else experiment
-            exchange_s = traffic.recoded(experiment, variant).wall_s(variant, link)
+            hidden_s = min(variant.overlap_steps, measured.local_steps or 0) * step_s
+            parts_s = _parts_s(
+                measured, traffic.recoded(experiment, variant), variant, link, rounds, hidden_s
+            )
         except BadInput:  # the experiment refuses it, or the codec does not fit the packets or the model
             continue
-        hidden_s = min(variant.overlap_steps, measured.local_steps or 0) * step_s
-        added_s = max(0.0, exchange_s - hidden_s) + traffic.validation_wall_s(experiment, link)
-        if predictions and added_s >= predictions[0].link_wall_s:
+        period_s = sum(parts_s.values())
+        if predictions and period_s > (1 - MIN_GAIN) * predictions[0].period_wall_s:
             continue
-        total_s = measured.projected_wall_s
+        total_s = None
+        if measured.projected_wall_s is not None and rounds is not None:
+            once_s = measured.projected_wall_s - rounds * measured.usual_period_wall_s
+            total_s = once_s + rounds * period_s + ending_wall_s(traffic, variant, link)
+        largest = max(parts_s, key=parts_s.__getitem__)
         prediction = Prediction(
             override=override,
-            link_wall_s=added_s,
-            period_wall_s=local_s + added_s,
-            projected_wall_s=None if total_s is None or rounds is None else total_s + rounds * added_s,
+            link_wall_s=period_s - parts_s[_WORK] - parts_s[_EVALUATION],
+            period_wall_s=period_s,
+            projected_wall_s=total_s,
+            limit=f"{largest} ({parts_s[largest] / period_s:.0%})",
         )
         predictions.append(prediction)
     return tuple(predictions)
 
 
-def _step_wall_s(measured: Measurement) -> float:
-    """Return the training time of one local step on the slowest device."""
-    train_s = max(device.stages["train"].mean for device in measured.each_device)
-    return train_s / measured.local_steps if measured.local_steps else 0.0
+def _parts_s(
+    measured: Measurement,
+    traffic: Traffic,
+    experiment: Experiment,
+    link: Link,
+    rounds: int | None,
+    hidden_s: float,
+) -> dict[str, float]:
+    """Return the parts of the period by name; hidden_s: the training that overlaps the exchange."""
+    exchange_s = traffic.wall_s(experiment, link)
+    transfer_s = traffic.wall_s(experiment, link.model_copy(update={"delay_wall_s": 0.0}))
+    shown = max(0.0, 1 - hidden_s / exchange_s) if exchange_s else 0.0
+    parts_s = {
+        _WORK: fmean(one.work_wall_s for one in traffic.rounds),
+        _EVALUATION: measured.evaluation_wall_s or 0.0,
+        "the rate of the link": shown * transfer_s,
+        "the delay of the link": shown * (exchange_s - transfer_s)
+        + traffic.validation_wall_s(experiment, link),
+    }
+    uploads_s = evaluation_wall_s(traffic, experiment, link, parts_s[_WORK])
+    return parts_s | {
+        "the uploads for the evaluation of the averaged model": uploads_s,
+        "the uploads of checkpoints": checkpoints_wall_s(
+            traffic,
+            experiment,
+            link,
+            rounds,
+            period_s=sum(parts_s.values()),
+            busy_s=transfer_s,
+            uploads_s=uploads_s,
+        ),
+    }

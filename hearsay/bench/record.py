@@ -11,7 +11,7 @@ from pydantic import Field
 from coordinator.results.folder.run_folder import write_whole
 from coordinator.results.history.real_traffic import RealTraffic
 from coordinator.results.models import Strict
-from hearsay.bench.cases import Case, Size
+from hearsay.bench.cases import Case, Refused, Size
 from hearsay.bench.link import Link
 from protocol.errors import BadInput
 from protocol.stored.reading import stored_bench
@@ -81,6 +81,8 @@ class Prediction(Strict):
     """What the link adds to a round, as far as training does not hide it."""
     period_wall_s: float
     projected_wall_s: float | None
+    limit: str = ""
+    """What takes the largest part of the period, with its share; missing up to release 0.11."""
 
 
 class Measurement(Strict):
@@ -129,6 +131,8 @@ class Measurement(Strict):
     """With the paced clock: the part of the period that the simulated channel adds."""
     lateness: str = ""
     """Why the host has not kept up with the paced clock; empty if it has."""
+    score: float | None = None
+    """The score at the end of the measured run, if it has one."""
 
     @property
     def usual_period_wall_s(self) -> float:
@@ -164,6 +168,8 @@ class CaseRecord(Strict):
     """Whether a correction, such as an outer step, follows the mixing. None in records of release 0.5 and
     earlier, whose times leave it out."""
     measurements: tuple[Measurement, ...]
+    rounds_to_target: int | None = None
+    """The rounds until a whole run first reached the score of `--target`; None if it did not."""
     has_uncounted_sharing: bool = Field(default=False, exclude=True)
     """Whether release 0.2 used shared memory, which its measurements do not count."""
 
@@ -236,6 +242,9 @@ class BenchRecord(Strict):
     """The value of `--base-image`."""
     sizes: tuple[SizeRecord, ...] = ()
     cases: tuple[CaseRecord, ...] = ()
+    refused: tuple[Refused, ...] = ()
+    target: float | None = None
+    """The value of `--target`."""
 
     @property
     def is_built_in(self) -> bool:
@@ -296,6 +305,16 @@ class BenchRecord(Strict):
 def middle(case: CaseRecord, number: Callable[[Measurement], float | None]) -> float:
     """Return the median of a quantity over the repeats of a case; NaN if it was not measured."""
     return median(nan if (one := number(measurement)) is None else one for measurement in case.measurements)
+
+
+def period_wall_s(case: CaseRecord) -> float:
+    """Return the period of a case: the predicted one if the record has a link, or else the measured one."""
+    return middle(case, lambda m: m.predictions[0].period_wall_s if m.predictions else m.usual_period_wall_s)
+
+
+def step_wall_s(case: CaseRecord) -> float:
+    """Return that period divided by the local steps of a device."""
+    return period_wall_s(case) / middle(case, lambda m: m.local_steps or 1)
 
 
 def over_limit(record: BenchRecord, case: CaseRecord, limit: str) -> float | None:

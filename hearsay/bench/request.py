@@ -1,24 +1,31 @@
 """Turns the options of `hearsay bench latency` into cases: built-in ones, or those of a file or a script."""
 
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, replace
+from itertools import product
 from pathlib import Path
 from typing import Any
 
+from pydantic import ValidationError
+
 from coordinator.launch.scripts.user_script import EXAMPLE, UserScript, with_loop
-from hearsay.bench.cases import RADIOS, TRANSPORTS, WARMUP_ROUNDS, Case, Launch, Request, experiment
+from hearsay.bench.cases import RADIOS, TRANSPORTS, WARMUP_ROUNDS, Case, Launch, Refused, Request, experiment
 from hearsay.bench.link import parse_link
 from hearsay.bench.models import parse_params
 from hearsay.bench.prediction import require_predictable
 from hearsay.deploy.compose_input import ComposeInput
 from hearsay.deploy.user_mounts import parse_mounts
+from hearsay.sweeps.analysis.target import check_target, parse_target
 from hearsay.sweeps.points.axes import Axis, Texts, combinations
 from hearsay.sweeps.points.ranges import parse_whole
+from hearsay.sweeps.points.variant_axis import SweptVariants
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.methods import METHODS
+from protocol.experiment.files.resolve import InvalidSettings
 from protocol.experiment.files.toml_file import load
-from protocol.experiment.files.toml_text import TomlSource, TomlText, key_of
+from protocol.experiment.files.toml_text import TomlText, key_of
+from protocol.experiment.workers import worker_size
 
 MIN_DEVICES, MAX_DEVICES = 3, 1024
 """A ring has at least three devices, and each device of the baseline needs two different neighbours."""
@@ -35,6 +42,10 @@ _GPUS = {"cpu": "none", "gpu": "all"}
 _KNOWN = {"method": (*METHODS,), "processor": (*_GPUS,), "transport": (*TRANSPORTS,), "radio": RADIOS}
 _BUILT_IN_AXES = ("params", "devices", "transport", "radio")
 """The options that built-in cases need, and that a file or a script has its own values for."""
+_SHORT_FORMS = {"devices": "devices", "method": "method", "radio.kind": "radio"}
+"""The settings that have an option of their own, with its name."""
+type _Build = Callable[[Texts, tuple[str, ...]], tuple[Case, Experiment]]
+"""Takes the values of the options and the settings of the axes, and returns their case; raises BadInput."""
 _QUICK_CASES = {"params": "1.6M", "devices": "4", "transport": "zmq,tcp,gloo", "radio": "ideal"}
 
 
@@ -59,6 +70,8 @@ class Options:
     secret: Path | None = None
     base_image: str = ""
     mounts: Sequence[str] = ()
+    axes: Sequence[Axis] = ()
+    target: str | None = None
 
     @property
     def is_built_in(self) -> bool:
@@ -74,11 +87,18 @@ class Options:
 
 
 def with_defaults(options: Options, typed: Container[str], *, quick: bool) -> Options:
-    """Return the options with the defaults that depend on other options; typed: the names of those given."""
+    """Return the options with the defaults that depend on other options; typed: the names of those given.
+
+    Axes for which an option is the short form become that option. Raises BadInput if both are given.
+    """
+    of_axes = {_SHORT_FORMS[one.key]: ",".join(one.texts) for one in options.axes if one.key in _SHORT_FORMS}
+    if twice := [name for name in of_axes if name in typed]:
+        raise BadInput(f"--{twice[0]}: its setting is also an axis; remove one of the two")
+    axes = [axis for axis in options.axes if axis.key not in _SHORT_FORMS]
     defaults = {"transport": "zmq,tcp,gloo,memory"}
     if quick:
         defaults = _QUICK_CASES | {"rounds": "15", "repeats": "2"}
-    if options.listen or options.compose:
+    if options.listen or options.compose or any(axis.key.startswith("transport") for axis in axes):
         defaults["transport"] = "zmq"
     if options.link is not None:
         defaults["radio"] = "ideal"
@@ -87,7 +107,8 @@ def with_defaults(options: Options, typed: Container[str], *, quick: bool) -> Op
     if options.link is not None:
         defaults["transport"] = "tcp"
     chosen: dict[str, Any] = {name: text for name, text in defaults.items() if name not in typed}
-    return replace(options, **chosen)
+    chosen.update(of_axes)
+    return replace(options, axes=axes, **chosen)
 
 
 def parse_request(options: Options) -> Request:
@@ -96,11 +117,9 @@ def parse_request(options: Options) -> Request:
     rounds = parse_whole("rounds", options.rounds, MIN_ROUNDS, MAX_ROUNDS)
     repeats = parse_whole("repeats", options.repeats, 1, MAX_REPEATS)
     request = (_built_in_request if options.is_built_in else _own_request)(options, rounds, repeats)
-    if options.link is None:
-        return request
-    for wanted in request.experiments.values():
-        require_predictable(wanted)
-    return replace(request, link=parse_link(options.link))
+    target = parse_target(options.target)
+    check_target(target, request.experiments.values())
+    return replace(request, link=None if options.link is None else parse_link(options.link), target=target)
 
 
 def _refuse_conflicts(options: Options) -> None:
@@ -121,21 +140,29 @@ def _refuse_conflicts(options: Options) -> None:
     if "nccl" in options.transport and options.processor == "cpu":
         raise BadInput("--transport nccl: needs GPUs; use --processor gpu, or another transport")
     if options.is_built_in and options.overrides:
-        raise BadInput(f"--set {options.overrides[0]}: changes an experiment file; name one, or a script")
+        raise BadInput(f"--set {options.overrides[0]}: changes a file or a script; here, leave out --set")
     if options.params and not options.is_built_in:
         own = "a script has its own model" if options.script else "with a file use --set model.kind=VALUE"
         raise BadInput(f"--params: selects built-in cases; {own}")
-    if "rounds" in map(key_of, options.overrides):
-        raise BadInput("--set rounds: a measurement has its own number of rounds; use --rounds")
+    fixed, swept = set(map(key_of, options.overrides)), {axis.key for axis in options.axes}
+    if "rounds" in fixed | swept:
+        where = "--set rounds" if "rounds" in fixed else "rounds"
+        raise BadInput(f"{where}: a measurement has its own number of rounds; use --rounds")
+    if both := fixed & swept:
+        raise BadInput(f"--set {min(both)}: this setting is also an axis; remove one of the two")
+    if options.target is not None and (options.is_built_in or options.listen or options.compose):
+        raise BadInput(
+            "--target: trains a file or a script on this host; name one, without --listen or --compose"
+        )
 
 
 def _built_in_request(options: Options, rounds: int, repeats: int) -> Request:
-    cases = [
-        Case.model_validate(choice | {"launcher": launcher})
-        for choice in _choices(options)
-        for launcher in options.launchers
-    ]
-    return Request({case: experiment(case, WARMUP_ROUNDS + rounds) for case in cases}, rounds, repeats)
+    def build(choice: Texts, settings: tuple[str, ...]) -> tuple[Case, Experiment]:
+        case = Case.model_validate(choice | {"settings": settings})
+        return case, experiment(case, WARMUP_ROUNDS + rounds)
+
+    experiments, refused = _cases(options, options.axes, build)
+    return Request(experiments, rounds, repeats, refused=refused)
 
 
 def _own_request(options: Options, rounds: int, repeats: int) -> Request:
@@ -150,28 +177,89 @@ def _own_request(options: Options, rounds: int, repeats: int) -> Request:
     if script is None:  # the probe stops a script
         common += (f"rounds={WARMUP_ROUNDS + rounds}",)
     # Early stopping would leave rounds unmeasured. It changes no times, so the record does not list this.
-    endless = ("validation.patience_rounds=0",) if written.validation.is_on else ()
+    unlisted = ["validation.patience_rounds=0"] if written.validation.is_on else []
+    if options.link is not None and worker_size(written) > 1:  # each device stands for a host
+        unlisted.append("resources.devices_per_process=1")
     file = options.file or Path(NETWORK_FILE)
     mounts = parse_mounts(options.mounts, file.parent.resolve())
-    experiments, sources = {}, {}
-    for choice in _choices(options):
-        overrides = tuple(with_loop((*common, *endless, *_overrides(choice)), script))
-        wanted = _load(source, overrides, choice, script)
+    inputs = {}
+
+    def build(choice: Texts, settings: tuple[str, ...]) -> tuple[Case, Experiment]:
+        overrides = tuple(with_loop((*common, *unlisted, *_overrides(choice), *settings), script))
+        wanted = load(source, overrides, notes=False, for_script=script is not None)
         kind = wanted.transport.kind
-        for launcher in options.launchers:
-            case = Case(
-                devices=wanted.devices,
-                params=_name_of(script) if script else file.name,
-                transport="tcp" if kind == "zmq" and not wanted.transport.shared_memory else kind,
-                radio=wanted.radio.kind,
-                launcher=launcher,
-                method=choice.get("method", ""),
-                processor=choice.get("processor", ""),
-            )
-            experiments[case] = wanted
-            sources[case] = ComposeInput(file, overrides, None, script, mounts, options.base_image)
+        case = Case(
+            devices=wanted.devices,
+            params=_name_of(script) if script else file.name,
+            transport="tcp" if kind == "zmq" and not wanted.transport.shared_memory else kind,
+            radio=wanted.radio.kind,
+            method=choice.get("method", ""),
+            processor=choice.get("processor", ""),
+            settings=settings,
+        )
+        inputs[case] = ComposeInput(file, overrides, None, script, mounts, options.base_image)
+        return case, wanted
+
+    variants = SweptVariants.read(source)
+    experiments, refused = _cases(options, list(map(variants.spelled_out, options.axes)), build)
+    sources = {case: inputs[case.local] for case in experiments}
     planned_rounds = written.planned_rounds or None
-    return Request(experiments, rounds, repeats, options.file, script, common, sources, planned_rounds)
+    return Request(
+        experiments, rounds, repeats, options.file, script, common, sources, planned_rounds, refused=refused
+    )
+
+
+def _cases(
+    options: Options, axes: Sequence[Axis], build: _Build
+) -> tuple[dict[Case, Experiment], tuple[Refused, ...]]:
+    """Return the cases of all combinations of options and axes, and the combinations that are refused.
+
+    Raises BadInput for an invalid value, for an axis without any effect, and if all are refused.
+    """
+    experiments: dict[Case, Experiment] = {}
+    refused: list[Refused] = []
+    unused: dict[str, str] = {}
+    for choice, texts in product(_choices(options), combinations(axes)):
+        varied = {option: value for option, value in choice.items() if "," in getattr(options, option)}
+        named = [f"--{option} {value}" for option, value in (varied or ({} if texts else choice)).items()]
+        named += _settings(texts)
+        try:
+            case, wanted = _without_unused(build, choice, texts, unused)
+            if options.link is not None:
+                require_predictable(wanted)
+        except BadInput as error:
+            reason = "; ".join(error.errors) if isinstance(error, InvalidSettings) else str(error)
+            if isinstance(error.__cause__, ValidationError):
+                raise BadInput(f"{' '.join(named)}: {reason}") from error
+            refused.append(Refused(choice=" ".join(named), reason=reason))
+        else:
+            experiments |= {case.model_copy(update={"launcher": one}): wanted for one in options.launchers}
+    if not experiments:
+        raise BadInput(
+            f"{options.file or 'hearsay bench'} with {refused[0].choice or '--rounds'}: {refused[0].reason}"
+        )
+    for key in unused.keys() - {key_of(one) for case in experiments for one in case.settings}:
+        raise BadInput(unused[key])
+    return experiments, tuple(refused)
+
+
+def _without_unused(
+    build: _Build, choice: Texts, texts: Texts, unused: dict[str, str]
+) -> tuple[Case, Experiment]:
+    """Build a case without the axes that have no effect on it, and add their errors to `unused`."""
+    try:
+        return build(choice, tuple(_settings(texts)))
+    except InvalidSettings as error:
+        if isinstance(error.__cause__, ValidationError) or not (omitted := texts.keys() & error.unused):
+            raise
+        unused |= dict.fromkeys(omitted, "; ".join(error.errors))
+        return _without_unused(
+            build, choice, {key: texts[key] for key in texts if key not in omitted}, unused
+        )
+
+
+def _settings(texts: Texts) -> list[str]:
+    return [f"{key}={text}" for key, text in texts.items()]
 
 
 def _choices(options: Options) -> list[Texts]:
@@ -209,18 +297,6 @@ def _overrides(choice: Texts) -> list[str]:
         "radio.kind": choice.get("radio"),
     }
     return [f"{key}={value}" for key, value in values.items() if value]
-
-
-def _load(
-    source: TomlSource, overrides: Sequence[str], choice: Texts, script: UserScript | None
-) -> Experiment:
-    """Return the experiment of a case; raises BadInput that names the options which have chosen it."""
-    try:
-        return load(source, overrides, notes=False, for_script=script is not None)
-    except BadInput as error:
-        flags = " ".join(f"--{option} {value}" for option, value in choice.items())
-        reason = str(error).removeprefix(f"{source} with --set: ")
-        raise BadInput(f"{source} with {flags or '--rounds'}: {reason}") from error
 
 
 def _name_of(script: UserScript) -> str:

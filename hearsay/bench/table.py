@@ -128,7 +128,7 @@ def filled(table: Table, rows: Sequence[Row], left: Container[str]) -> Table:
 
 def case_cells(case: Case, path: str) -> Row:
     """Return the cells that name a case, with the path that its parameters took."""
-    params = f"{case.params} {case.method}".strip()
+    params = f"{case.params} {case.variation}".strip()
     return {"devices": str(case.devices), "params": params, "transport": path, "radio": case.radio}
 
 

@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from math import ceil
+from math import ceil, inf
 from statistics import fmean
 
 import networkx as nx
@@ -30,6 +30,10 @@ class RoundTraffic:
     """The most transmissions on one link."""
     schedule: Scheduled | None = None
     """Of a tree or a ring."""
+    work_wall_s: float = 0.0
+    """The longest time that a device has spent on anything but waiting."""
+    step_wall_s: float = 0.0
+    """The longest time per local step of a device."""
 
     def scaled(self, factor: float) -> "RoundTraffic":
         """Return the same round with frames of another size."""
@@ -49,6 +53,8 @@ class Traffic:
     num_statistics: int = 0
     num_hops: int = 0
     """From device 0 to the farthest one; the tree of a collective call is at least so deep."""
+    checkpoint_bytes: int = 0
+    """The mean size of a device's checkpoint; 0 if the run has written none."""
 
     def recoded(self, old: Experiment, new: Experiment) -> "Traffic":
         """Return the traffic with the codec of another experiment."""
@@ -122,7 +128,7 @@ class Traffic:
         return wall_s
 
 
-def traffic_of(run: History, rounds: int) -> Traffic:
+def traffic_of(run: History, rounds: int, checkpoint_bytes: int = 0) -> Traffic:
     """Return the traffic of so many rounds after the warm-up, except the last, which may average exactly."""
     by_round = defaultdict[int, list[Report]](list)
     for report in run.reports:
@@ -136,7 +142,7 @@ def traffic_of(run: History, rounds: int) -> Traffic:
     graph = nx.Graph(edge.devices for edge in run.started.edges)
     graph.add_node(0)
     num_hops = max(nx.single_source_shortest_path_length(graph, 0).values())
-    return Traffic(found, run.started.num_parameters, run.started.num_statistics, num_hops)
+    return Traffic(found, run.started.num_parameters, run.started.num_statistics, num_hops, checkpoint_bytes)
 
 
 def _round_traffic(reports: Sequence[Report], schedule: Scheduled | None) -> RoundTraffic:
@@ -150,4 +156,6 @@ def _round_traffic(reports: Sequence[Report], schedule: Scheduled | None) -> Rou
         received_bytes={report.device: received[report.device] for report in reports},
         attempts=max((link.attempts for report in reports for link in report.links.values()), default=0),
         schedule=schedule,
+        work_wall_s=max(one.wall_s - one.stages_wall_s.wait - one.stages_wall_s.pace for one in reports),
+        step_wall_s=max(one.stages_wall_s.train / (one.local_steps or inf) for one in reports),
     )

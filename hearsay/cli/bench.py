@@ -1,5 +1,6 @@
 """`hearsay bench`: measures how long a round takes on this host, and compares measurements."""
 
+import os
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -8,7 +9,7 @@ import typer
 
 from hearsay.cli.exits import report_errors
 from hearsay.cli.options import AsJson, BaseImage, Mounts, Overrides, is_given
-from hearsay.cli.usage import WithRemedies, WithScript, command_after_dashes
+from hearsay.cli.usage import WithRemedies, WithScript, command_after_dashes, typed_words
 
 bench = typer.Typer(help="Benchmark rounds on this host, and compare benchmarks.", no_args_is_help=True)
 
@@ -28,6 +29,14 @@ def latency(
             show_default=False,
         ),
     ] = None,
+    axes: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="KEY=VALUES",
+            help="A setting and its values, as in `hearsay sweep`: `codec.kind=float32,int8`.",
+            show_default=False,
+        ),
+    ] = None,
     overrides: Overrides = None,
     devices: Annotated[
         str, _cases(metavar="NUMBERS", help="Numbers of devices; built-in cases need at least 3.")
@@ -36,8 +45,8 @@ def latency(
         str,
         _cases(
             metavar="SIZES",
-            help="Parameters of the built-in model, such as 100k or 25M, or quickstart (the model of that "
-            "experiment).",
+            help="Parameters of a perceptron, such as 100k or 25M; or cnn, mlp, resnet20 or vit, on images "
+            "of 32x32 pixels; or quickstart (the model of that experiment).",
         ),
     ] = "100k,1.6M",
     transport: Annotated[
@@ -98,6 +107,14 @@ def latency(
             show_default=False,
         ),
     ] = None,
+    target: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SCORE",
+            help="Also train each case for all its rounds, and give its time to reach this score.",
+            show_default=False,
+        ),
+    ] = None,
     compose: Annotated[
         bool,
         _hosts(
@@ -126,19 +143,22 @@ def latency(
     """Measure the wall-clock time of a round and of a whole run, and name the bottleneck.
 
     Measures built-in cases against a minimal baseline, an experiment FILE, or a training script whose command
-    follows two dashes. Runs every combination of the cases; with a file or a script, options that you leave
-    out keep the experiment's settings. Writes bench.json and a figure. The defaults take about 15 minutes.
-    See `hearsay docs bench`.
+    follows two dashes. Runs every combination of the options and axes; with a file or a script, options that
+    you leave out keep the experiment's settings. Writes bench.json and a figure. The defaults take about 15
+    minutes. See `hearsay docs bench`.
 
-    Example: hearsay bench latency --quick --method dpsgd,diloco
+    Example: hearsay bench latency codec.kind=float32,int8 --quick --link 20mbit,10ms
     """
     with report_errors(result_on_stdout=as_json):
         from coordinator.launch.scripts.user_script import UserScript
         from hearsay.bench.command import measure_latency
         from hearsay.bench.request import Options, with_defaults
         from hearsay.deploy.images import parse_base_image
+        from hearsay.sweeps.points.axes import parse_axes
 
-        command = command_after_dashes(context)
+        command, axes = command_after_dashes(context), axes or []
+        if file and "=" in str(file) and not os.path.exists(file):  # noqa: PTH110  # Path raises for long names
+            file, axes = None, [str(file), *axes]
         options = Options(
             devices,
             params,
@@ -157,11 +177,13 @@ def latency(
             secret=secret,
             base_image=parse_base_image(base_image),
             mounts=mounts or (),
+            axes=parse_axes(axes),
+            target=target,
         )
         options = with_defaults(
             options, {name for name in context.params if is_given(context, name)}, quick=quick
         )
-        if code := measure_latency(options, out, details=details, as_json=as_json):
+        if code := measure_latency(options, out, typed_words(context), details=details, as_json=as_json):
             raise typer.Exit(code)
 
 

@@ -162,11 +162,14 @@ def with_recipe(table: Table, recipe: Table) -> Table:
 
 
 def gains_by_mean_model(experiment: Experiment) -> bool:
-    """Say whether an experiment is a simulation that can evaluate one model in place of many."""
+    """Say whether an experiment is a simulation that can evaluate one model in place of many.
+
+    A classification splits its test set instead, for which no device uploads its model.
+    """
     has_metrics_of_devices = experiment.task.kind == "grpo"  # such as the share of equal rewards
     return (
         experiment.evaluates_many_models
-        and not experiment.has_site_data
+        and not (experiment.has_site_data or experiment.classifies)
         and not has_metrics_of_devices
         and is_possible(MEAN_MODEL, experiment)
     )

@@ -25,6 +25,7 @@ import torch
 import zmq
 from torch.nn.functional import cross_entropy
 
+from node.bench import images
 from node.bench.raw_transport import RawTransport
 from node.workloads.models.build import build
 from protocol.experiment.sections.learning import Model
@@ -48,6 +49,7 @@ SIZES = {
     "100k": Size(Model(kind="mlp", hidden=(126,), norm="none"), (784,), 32),
     "1.6M": Size(Model(kind="mlp", hidden=(1000, 800), norm="none"), (784,), 32),
     "quickstart": Size(Model(kind="cnn"), (1, 8, 8), 8),
+    **{kind: Size(Model(kind=kind), images.SHAPE, 32) for kind in ("cnn", "mlp", "resnet20", "vit")},
 }
 
 

@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Iterable
 from operator import add
+from threading import get_ident
 from time import perf_counter
 from typing import Literal, TypeAlias
 
 import torch
 
+from protocol.host.system import queued_wall_s
 from protocol.wire.messages.from_device import Stages
 
 Stage: TypeAlias = Literal["train", "encode", "send", "wait", "air", "decode", "mix", "pace", "checkpoint"]
@@ -78,3 +80,42 @@ class Stopwatch:
     def totals(self) -> dict[str, float]:
         """Return the seconds of each stage in all rounds of this process."""
         return dict(zip(_STAGES, map(add, self._earlier, self._spent.values()), strict=True))
+
+
+class OwnWorkStopwatch(Stopwatch):
+    """A stopwatch that counts the time in which its thread was ready, but had no core, as the stage `wait`.
+
+    The other stages then take as long as on a host of the device's own. Unlike CPU time, they still include
+    waiting for a GPU or a disk.
+    """
+
+    def __init__(self) -> None:
+        self._thread = get_ident()
+        self._queued_s = queued_wall_s()
+        super().__init__()
+
+    def restart(self) -> None:
+        """Reset all stages to zero for a new round."""
+        self._take_queued_s()
+        super().restart()
+
+    def lap(self, stage: Stage) -> None:
+        """Add the time since the last lap to a stage, apart from the time without a core."""
+        self.set_aside("wait", self._take_queued_s())
+        super().lap(stage)
+
+    def lap_evaluation(self) -> None:
+        """Add the time since the last lap to the evaluations, apart from the time without a core."""
+        self.set_aside("wait", self._take_queued_s())
+        super().lap_evaluation()
+
+    def skip(self) -> None:
+        """Leave out the time since the last lap."""
+        self._take_queued_s()
+        super().skip()
+
+    def _take_queued_s(self) -> float:
+        if get_ident() != self._thread:  # an exchange in the background
+            return 0.0
+        before_s, self._queued_s = self._queued_s, queued_wall_s()
+        return self._queued_s - before_s

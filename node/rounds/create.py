@@ -16,7 +16,7 @@ from node.aggregation.secure.aggregator import ROUND_CALL, SumTerms
 from node.aggregation.server.scaffold import create_scaffold
 from node.control.heartbeats import Heartbeats
 from node.control.supervisor import Supervisor
-from node.host.stopwatch import Stopwatch
+from node.host.stopwatch import OwnWorkStopwatch, Stopwatch
 from node.learning.model.flat_model import FlatModel
 from node.learning.step_timer import create_timer
 from node.peers.inbox import Inbox, SyncInbox
@@ -42,6 +42,7 @@ from protocol.experiment.evaluation import weight_in_mean
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import is_sampled
 from protocol.experiment.sized import reserve_note
+from protocol.host.benchmarking import times_own_work
 from protocol.link.budgets.step_rule import StepRule
 from protocol.link.channel import frame_layout
 from protocol.radio.hardware import Hardware, fleet
@@ -71,7 +72,7 @@ def create_averager(
     device = welcome.device
     layout = frame_layout(experiment, len(part.values), part.num_statistics)
     radio = DeviceRadio(experiment, start, layout, device)
-    watch = Stopwatch()
+    watch = OwnWorkStopwatch() if times_own_work() else Stopwatch()
     planner = Planner(plan_terms(experiment, device, radio.hardware), radio, start.cost_estimate)
     scaffold = create_scaffold(experiment, device, model.parameters, num_samples=num_samples, weight=weight)
     aggregator, peers, membership, create, secure = create_aggregator(

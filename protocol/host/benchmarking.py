@@ -5,18 +5,24 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 VARIABLE = "HEARSAY_BENCH"
+_OWN_WORK = "own"
 
 
 def is_benchmarked() -> bool:
     """Say whether the times of this process matter more than overlapping its work with that of a GPU."""
-    return os.environ.get(VARIABLE) == "1"
+    return os.environ.get(VARIABLE) in ("1", _OWN_WORK)
+
+
+def times_own_work() -> bool:
+    """Return whether the time in which this device has no core should count as waiting."""
+    return os.environ.get(VARIABLE) == _OWN_WORK
 
 
 @contextmanager
-def benchmarking() -> Iterator[None]:
-    """Mark the devices that this process starts within the context."""
+def benchmarking(*, own_work: bool = False) -> Iterator[None]:
+    """Mark the devices that this process starts within the context; own_work: see `times_own_work`."""
     before = os.environ.get(VARIABLE)
-    os.environ[VARIABLE] = "1"
+    os.environ[VARIABLE] = _OWN_WORK if own_work else "1"
     try:
         yield
     finally:

@@ -280,6 +280,14 @@ def has_output_in(pid: int, file: Path) -> bool:
     return False
 
 
+def queued_wall_s() -> float:
+    """Return the seconds for which this thread has been ready to run without a core; only Linux tells."""
+    try:
+        return int(Path("/proc/thread-self/schedstat").read_bytes().split()[1]) / 1e9
+    except OSError:
+        return 0.0
+
+
 def cpu_s(pid: int) -> float:
     """Return the CPU seconds of all threads of a process so far; raises OSError if it is gone.
 

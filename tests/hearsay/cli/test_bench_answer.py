@@ -282,5 +282,5 @@ def test_period_and_predictions_are_printed_and_told_apart(printed):
     measured, _, predicted = " ".join(text.split()).partition(heading)
     assert "1,000 rounds" in measured
     assert " 2000 500 25% 33.5 min The projection includes" in measured
-    assert "Healthy on this host: training takes 66%" in measured
+    assert "Healthy" not in measured  # the verdict is about the link
     assert "unchanged 8000 2000 75% 2.2 h codec.kind=int8 4000 1000 50% 66.7 min" in predicted

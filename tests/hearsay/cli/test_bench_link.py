@@ -1,6 +1,7 @@
 """`hearsay bench latency --link`: the times that it predicts, against calculations by hand."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -9,10 +10,9 @@ from coordinator.results.log.events import Edge, Ended, Scheduled
 from hearsay.bench.cases import WARMUP_ROUNDS
 from hearsay.bench.link import WIRE_BYTES_PER_BYTE, Link, parse_link
 from hearsay.bench.prediction import predict, require_predictable
-from hearsay.bench.record import Times
 from hearsay.bench.traffic import traffic_of
 from protocol.errors import BadInput
-from tests.support.bench_records import experiment_with, make_measurement, make_quantiles, make_started
+from tests.support.bench_records import experiment_with, make_measurement, make_started
 from tests.support.builders import make_link, make_report
 from tests.support.runs import NUM_PARAMETERS, SMALL
 
@@ -87,10 +87,56 @@ def test_chunks_of_a_large_model_wait_for_earlier_ones(model_bytes, num_laps):
 
 def predicted(*settings, link=LINK, **changes):
     """Return the predictions for gossip whose rounds take 2 s, of which 1.5 s are five steps."""
-    times = Times(round=make_quantiles(2), stages={"train": make_quantiles(1.5 / 1.1)})
     usual = {"round_period_wall_s": 2, "local_steps": 5, "projected_wall_s": 210}
-    one = make_measurement(0, each_device=(times,), **(usual | changes))
-    return {p.override: p for p in predict(one, traffic(RING), ideal(*settings), link, 100)}
+    one, found = make_measurement(0, **(usual | changes)), traffic(RING)
+    rounds = [replace(each, work_wall_s=2, step_wall_s=1.5 / one.local_steps) for each in found.rounds]
+    experiment = ideal("runtime.site_files=local", *settings)
+    return {p.override: p for p in predict(one, replace(found, rounds=rounds), experiment, link, 100)}
+
+
+def test_waits_on_this_host_do_not_count():
+    assert predicted(round_period_wall_s=9)[""].period_wall_s == pytest.approx(4 + DELAY_S)
+
+
+@pytest.mark.parametrize("every", [1, 4])
+def test_the_averaged_model_costs_an_upload_of_each_device(every):
+    uploading = (
+        "runtime.site_files=coordinator",
+        "runtime.checkpoint_every=0",
+        f"training.evaluate_every={every}",
+    )
+    found = predicted(*uploading, "training.evaluate=mean", "codec.kind=rotated")
+    without = predicted(*uploading, "codec.kind=rotated")[""]
+    added_s = (4 + 2 * DELAY_S) / every  # four models share the link of the coordinator
+    assert found[""].period_wall_s == pytest.approx(without.period_wall_s + added_s)
+    assert found["training.evaluate=split"].period_wall_s == without.period_wall_s
+
+
+def test_checkpoints_that_travel_bound_the_period():
+    found = predicted(
+        "runtime.site_files=coordinator", "runtime.checkpoint_every=1", link=parse_link("1mbit,0s")
+    )
+    model_s = 8 * MODEL_BYTES * WIRE_BYTES_PER_BYTE / 1e6
+    assert found[""].period_wall_s == pytest.approx(4 * model_s, rel=0.15)
+    assert found["runtime.site_files=local"].period_wall_s == pytest.approx(2 + 2 * model_s)
+
+
+def test_automatic_checkpoints_become_rare_after_one_wait():
+    link = parse_link("100kbit,0s")  # the four checkpoints need 137 s, and a round with this codec 6 s
+    with_them = predicted("runtime.site_files=coordinator", "codec.kind=rotated", link=link)[""]
+    added_s = 100 * (with_them.period_wall_s - predicted("codec.kind=rotated", link=link)[""].period_wall_s)
+    assert 120 < added_s < 2 * 137
+
+
+def test_the_projection_has_the_final_average_and_the_last_uploads():
+    def total_s(*settings):
+        return predicted("runtime.checkpoint_every=0", *settings)[""].projected_wall_s
+
+    plain_s = total_s("aggregation.final_average=false")
+    # On a ring of four, two models go to device 0 and back over each of two hops.
+    assert total_s("aggregation.final_average=true") - plain_s == pytest.approx(4 * (2 + DELAY_S))
+    uploaded_s = total_s("aggregation.final_average=false", "runtime.site_files=coordinator")
+    assert uploaded_s - plain_s == pytest.approx(4 + 2 * DELAY_S)
 
 
 def test_overlap_hides_the_training_time_and_codecs_shorten_the_transfer():
@@ -186,6 +232,7 @@ def test_what_cannot_be_predicted_is_refused(shell, tmp_path, words, reason):
 def test_a_real_run_gives_bytes_evaluations_and_rounds(shell, tmp_path):
     (tmp_path / "a.toml").write_text(SMALL)
     options = ("--devices", "3", "--radio", "ideal", "--method", "fedavg", "--rounds", "2", "--repeats", "1")
+    options += ("--set", "runtime.checkpoint_every=0")
     code, stdout, stderr = shell(
         "bench",
         "latency",

@@ -86,7 +86,7 @@ def test_default(tmp_path, monkeypatch):
         "rotated",
         "exact_diffusion",
     )
-    assert (written.radio.grid, written.training.evaluate) == ("fitted", "mean")
+    assert (written.radio.grid, written.training.evaluate) == ("fitted", "split")
     text = (tmp_path / "experiment.toml").read_text()
     assert len(text.split()) <= 260
     assert all(line.count("#") == 1 for line in text.splitlines() if " = " in line)
@@ -95,6 +95,8 @@ def test_default(tmp_path, monkeypatch):
 def test_models_that_never_meet_are_not_scored_by_their_average(tmp_path):
     init(tmp_path)
     file = tmp_path / "experiment.toml"
+    recipe = file.read_text().replace("recipe = [", 'recipe = ["training.evaluate=mean", ')
+    file.write_text(recipe.replace("[training]", '[training]\nevaluate = "mean"'))  # as for a language model
     assert load(file, ["aggregation.kind=none"]).training.evaluate == "split"
     stages = '[[stage]]\nname = "together"\n[[stage]]\nname = "alone"\naggregation.kind = "none"\n'
     file.write_text(file.read_text() + stages)

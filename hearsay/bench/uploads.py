@@ -1,0 +1,102 @@
+"""The time that a link adds for models that are not exchanged in rounds, but sent to the coordinator.
+
+The coordinator's host has the same link as each device, so all uploads share its rate.
+"""
+
+from math import ceil
+
+from coordinator.control.checkpoints import CheckpointSchedule
+from hearsay.bench.link import Link
+from hearsay.bench.traffic import Traffic
+from protocol.experiment.evaluation import averaged_devices, evaluates_mean
+from protocol.experiment.experiment import Experiment
+from protocol.wire.file_transfer import PIECE_BYTES
+
+FLOAT32_BYTES = 4
+LONG_RUN_ROUNDS = 1000
+"""The most rounds over which the cost of checkpoints is averaged."""
+
+
+def evaluation_wall_s(traffic: Traffic, experiment: Experiment, link: Link, work_s: float) -> float:
+    """Return the mean time in a round that the averaged model costs; work_s: the computing in a round."""
+    if not (evaluates_mean(experiment) and experiment.training.evaluate_every):
+        return 0.0
+    model_bytes = FLOAT32_BYTES * traffic.num_values
+    # One device receives the mean while it computes, and the rest of that delays its next exchange.
+    return_s = max(0.0, link.transfer_wall_s(model_bytes) - work_s)
+    upload_s = _upload_wall_s(model_bytes, len(averaged_devices(experiment)), link)
+    return (upload_s + return_s) / experiment.training.evaluate_every
+
+
+def checkpoints_wall_s(
+    traffic: Traffic,
+    experiment: Experiment,
+    link: Link,
+    rounds: int | None,
+    *,
+    period_s: float,
+    busy_s: float,
+    uploads_s: float,
+) -> float:
+    """Return the mean time in a round that checkpoints cost, which devices upload in the background.
+
+    Automatic checkpoints begin late, and become rare once a device has waited for its previous upload. So
+    this follows the schedule of `CheckpointSchedule` through the rounds of the run.
+
+    Args:
+        traffic: The measured run.
+        experiment: Its settings.
+        link: The link of each host.
+        rounds: The rounds of the whole run, if they are known.
+        period_s: The period without any uploads.
+        busy_s: The part of it in which the exchange uses the link.
+        uploads_s: The result of `evaluation_wall_s`.
+    """
+    if not (num_bytes := _checkpoint_bytes(traffic, experiment)):
+        return 0.0
+    all_s = _upload_wall_s(num_bytes, experiment.devices, link)
+    # While checkpoints travel, they share the coordinator's link with the other uploads, flow by flow.
+    shared_s = uploads_s * experiment.devices / len(averaged_devices(experiment))
+    schedule, rounds = CheckpointSchedule.of(experiment), min(rounds or LONG_RUN_ROUNDS, LONG_RUN_ROUNDS)
+    wall_s = pending_s = 0.0
+    for done in range(1, rounds + 1):
+        sent_s = min(pending_s, period_s + shared_s)
+        pending_s -= sent_s
+        wall_s += (
+            period_s + uploads_s + (shared_s + busy_s / experiment.devices) * sent_s / (period_s + shared_s)
+        )
+        waited_s = 0.0
+        if schedule.every and done % schedule.every == 0 and done < rounds:
+            waited_s, pending_s = pending_s, all_s
+        wall_s += waited_s
+        schedule.adapt(waited_s, run_wall_s=wall_s, rounds=done)
+    return max(0.0, wall_s / rounds - period_s - uploads_s)
+
+
+def ending_wall_s(traffic: Traffic, experiment: Experiment, link: Link) -> float:
+    """Return the time of any final average, and of the uploads of the last checkpoints and the models."""
+    model_bytes = FLOAT32_BYTES * traffic.num_values
+    num_bytes = _checkpoint_bytes(traffic, experiment)
+    if experiment.runtime.site_files != "local":
+        num_bytes += model_bytes
+    if evaluates_mean(experiment) and not experiment.training.evaluate_every:
+        num_bytes += model_bytes
+    wall_s = _upload_wall_s(num_bytes, experiment.devices, link)
+    if experiment.has_final_average:  # along a tree to device 0, and back
+        width = ceil((experiment.devices - 1) / max(traffic.num_hops, 1))
+        wall_s += 2 * traffic.num_hops * (link.delay_wall_s + link.transfer_wall_s(width * model_bytes))
+    return wall_s
+
+
+def _checkpoint_bytes(traffic: Traffic, experiment: Experiment) -> int:
+    """Return the size of a checkpoint that travels; those of scripts stay on their hosts."""
+    if experiment.has_script or experiment.runtime.site_files == "local" or not experiment.checkpoint_every:
+        return 0
+    return traffic.checkpoint_bytes or FLOAT32_BYTES * traffic.num_values
+
+
+def _upload_wall_s(num_bytes: int, num_devices: int, link: Link) -> float:
+    """Return the time in which some devices upload as much each; every piece waits for its receipt."""
+    receipts_s = 2 * link.delay_wall_s * ceil(num_bytes / PIECE_BYTES)
+    transfer_s = link.transfer_wall_s(num_bytes)
+    return max(transfer_s + receipts_s, num_devices * transfer_s + min(receipts_s, 2 * link.delay_wall_s))
