@@ -80,28 +80,35 @@ def print_bench(
 
 
 def link_verdict(record: BenchRecord) -> str:
-    """Return the sentence on the case that is fastest on the link, to any target or else per local step."""
+    """Return a sentence on the fastest case: by its time to the target, or without one per local step."""
     case = _fastest(record)
     unchanged, *changes = case.measurements[0].predictions
-    name = _label(case, _varying(record))
+    traits = _traits(case)
+    values = {key: traits[key] for key in _varying(record) if traits.get(key)}
+    name = ", ".join(value if value[0].isalpha() else f"{key}={value}" for key, value in values.items())
     text = f"{milliseconds(step_wall_s(case))} ms per local step"
     if case.rounds_to_target:
         text = f"{duration(_target_wall_s(case))} to a score of {record.target:g}, at {text}"
     text = f"Fastest on this link: {name}, with {text}" if name else f"On this link: {text}"
+    if record.target is not None and not case.rounds_to_target:
+        text = f"No case has reached a score of {record.target:g}. {text}"
     text += f"; it is limited by {unchanged.limit}"
     if changes:
         best = min(changes, key=lambda one: one.period_wall_s)
-        text += (
-            f"; --set {best.override} would save up to {1 - best.period_wall_s / unchanged.period_wall_s:.0%}"
-        )
+        change = best.override if record.is_built_in else f"--set {best.override}"
+        text += f"; {change} would save up to {1 - best.period_wall_s / unchanged.period_wall_s:.0%}"
     return f"{text}."
 
 
 def _comparison_by_score(record: BenchRecord, typed: Sequence[str]) -> list[str]:
     """Return the lines with the command that also trains the cases to a score, unless it cannot be run."""
     scores = [score for case in record.cases if (score := case.measurements[0].score) is not None]
-    if record.target is not None or record.is_built_in or len(scores) < 2:
+    if record.target is not None or len(record.cases) < 2:
         return []
+    if record.is_built_in or not scores:
+        return [
+            "A fast round may learn less. With an experiment that has a score, --target compares that too."
+        ]
     end = typed.index("--") if record.command else len(typed)
     own = [
         word
@@ -109,7 +116,7 @@ def _comparison_by_score(record: BenchRecord, typed: Sequence[str]) -> list[str]
         if "--out" not in (before, word.partition("=")[0])
     ]
     command = shlex.join(
-        ["hearsay", "bench", "latency", *own, "--target", f"{median(scores):.2g}", *typed[end:]]
+        ["hearsay", "bench", "latency", *own, "--target", f"{median(scores):.4g}", *typed[end:]]
     )
     return [
         "A fast round may learn less. To compare the cases by their time to a score, run:",

@@ -61,7 +61,7 @@ class Case(Size):
     processor: str = ""
     """A value of `--processor`; empty without that option."""
     settings: tuple[str, ...] = ()
-    """Its values of the other axes, as `KEY=VALUE`."""
+    """Its values of the axes for which no option exists, as `KEY=VALUE`."""
 
     @property
     def needs_gpus(self) -> bool:
@@ -76,7 +76,7 @@ class Case(Size):
 
     @property
     def variation(self) -> str:
-        """The method and the values of the other axes."""
+        """The method and the settings of this case, as text."""
         return ", ".join(filter(None, (self.method, *self.settings)))
 
     @property

@@ -1,5 +1,6 @@
 """`bench.png`: rounds beside baseline and limits, share of each stage, time and memory per device."""
 
+import re
 from collections.abc import Callable, Sequence
 from itertools import cycle
 from math import isnan
@@ -32,6 +33,7 @@ from hearsay.bench.bottleneck import share
 from hearsay.bench.record import BenchRecord, CaseRecord, middle, shown_stages, step_wall_s
 from protocol.arrays import Floats
 
+MAX_LABEL_WIDTH = 36
 PLOTTED_LIMITS: dict[str, tuple[str, Dash]] = {
     "baseline_wall_s": ("baseline", "-"),
     "zmq_wall_s": ("raw ZeroMQ", (0, (5, 1.5))),
@@ -88,9 +90,11 @@ def _draw_rounds(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], n
     """Draw median rounds, with a bar up to the 95th percentile, beside baseline and limits."""
     dress(axes, f"round, {name}", "devices", "wall-clock ms: median, bar to p95")
     drawn = []
-    for number, line in enumerate(_lines(cases)):
+    lines = _lines(cases)
+    labels = _row_labels([line[0] for line in lines])
+    for number, line in enumerate(lines):
         p50, p95 = _rounds_ms(line)
-        style = line_style(number) | {"label": _label(line[0])}
+        style = line_style(number) | {"label": labels[number] if len(lines) > 1 else _label(line[0])}
         draw_means(axes, [case.case.devices for case in line], p50, (p50, p95), style, bars=True)
         drawn.append(p95)
     params = cases[0].case.params
@@ -112,7 +116,7 @@ def _draw_rounds(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], n
 def _draw_bars(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], name: str) -> None:
     """Draw the same for a single number of devices, with a horizontal bar for each case."""
     dress(axes, f"round, {name}", "wall-clock ms: median, line to p95", "")
-    y = label_rows(axes, [f"{case.case.devices}, {_label(case)}" for case in cases])
+    y = label_rows(axes, _row_labels(cases))
     p50, p95 = _rounds_ms(cases)
     axes.barh(y, p50, color=COLOURS[0], height=0.75)
     axes.hlines(y, p50, p95, color=INK)
@@ -125,14 +129,14 @@ def _draw_bars(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], nam
 def _draw_predictions(axes: Axes, cases: Sequence[CaseRecord], link: str) -> None:
     """Draw the predicted time per local step of every case."""
     dress(axes, "predicted", f"ms per local step, for\n{link}", "")
-    y = label_rows(axes, [f"{case.case.devices}, {_label(case)}" for case in cases])
+    y = label_rows(axes, _row_labels(cases))
     axes.barh(y, [1e3 * step_wall_s(case) for case in cases], color=COLOURS[2], height=0.75)
 
 
 def _draw_stages(axes: Axes, cases: Sequence[CaseRecord]) -> None:
     """Draw the share of each stage in the mean round of every case."""
     dress(axes, "stages of a round", "share of the mean round (%)", "")
-    y = label_rows(axes, [f"{case.case.devices}, {_label(case)}" for case in cases])
+    y = label_rows(axes, _row_labels(cases))
     left = np.zeros(len(cases))
     stages = shown_stages(cases)
     for stage, colour in zip(stages, cycle(COLOURS)):
@@ -192,6 +196,17 @@ def _lines(cases: Sequence[CaseRecord]) -> list[list[CaseRecord]]:
 def _label(case: CaseRecord) -> str:
     lock = ", one process" if case.bound_by_interpreter_lock else ""
     return ", ".join(filter(None, (case.case.variation, case.labelled.way, case.case.radio))) + lock
+
+
+def _row_labels(cases: Sequence[CaseRecord]) -> list[str]:
+    """Return the label of each bar, without the words that all bars share. Only numbers keep their key."""
+    parts = [[f"{case.case.devices} devices", *_label(case).split(", ")] for case in cases]
+    common = set.intersection(*map(set, parts)) if len(parts) > 1 else set()
+    own = (
+        [re.sub(r"^[\w.]+=(?=[a-z])|^\w+\.(?=\w+=)", "", word) for word in one if word not in common]
+        for one in parts
+    )
+    return [fill(", ".join(words), MAX_LABEL_WIDTH) for words in own]
 
 
 def _scale_devices(axes: Axes, cases: Sequence[CaseRecord]) -> None:

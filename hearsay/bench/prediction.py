@@ -67,10 +67,14 @@ def predict(
         if measured.projected_wall_s is not None and rounds is not None:
             once_s = measured.projected_wall_s - rounds * measured.usual_period_wall_s
             total_s = once_s + rounds * period_s + ending_wall_s(traffic, variant, link)
-        largest = max(parts_s, key=parts_s.__getitem__)
+        link_s = sum(part_s for name, part_s in parts_s.items() if name not in (_WORK, _EVALUATION))
+        of_larger_side = (
+            name for name in parts_s if (name in (_WORK, _EVALUATION)) == (2 * link_s < period_s)
+        )
+        largest = max(of_larger_side, key=parts_s.__getitem__)
         prediction = Prediction(
             override=override,
-            link_wall_s=period_s - parts_s[_WORK] - parts_s[_EVALUATION],
+            link_wall_s=link_s,
             period_wall_s=period_s,
             projected_wall_s=total_s,
             limit=f"{largest} ({parts_s[largest] / period_s:.0%})",

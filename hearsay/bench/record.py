@@ -82,7 +82,7 @@ class Prediction(Strict):
     period_wall_s: float
     projected_wall_s: float | None
     limit: str = ""
-    """What takes the largest part of the period, with its share; missing up to release 0.11."""
+    """What limits the period most, with its share of it; missing up to release 0.11."""
 
 
 class Measurement(Strict):
@@ -313,7 +313,7 @@ def period_wall_s(case: CaseRecord) -> float:
 
 
 def step_wall_s(case: CaseRecord) -> float:
-    """Return that period divided by the local steps of a device."""
+    """Return the time per local step of a case: on the link if the record has one, or else as measured."""
     return period_wall_s(case) / middle(case, lambda m: m.local_steps or 1)
 
 

@@ -94,6 +94,8 @@ def with_defaults(options: Options, typed: Container[str], *, quick: bool) -> Op
     of_axes = {_SHORT_FORMS[one.key]: ",".join(one.texts) for one in options.axes if one.key in _SHORT_FORMS}
     if twice := [name for name in of_axes if name in typed]:
         raise BadInput(f"--{twice[0]}: its setting is also an axis; remove one of the two")
+    if both := set(map(key_of, options.overrides)) & {axis.key for axis in options.axes}:
+        raise BadInput(f"--set {min(both)}: this setting is also an axis; remove one of the two")
     axes = [axis for axis in options.axes if axis.key not in _SHORT_FORMS]
     defaults = {"transport": "zmq,tcp,gloo,memory"}
     if quick:
@@ -148,8 +150,11 @@ def _refuse_conflicts(options: Options) -> None:
     if "rounds" in fixed | swept:
         where = "--set rounds" if "rounds" in fixed else "rounds"
         raise BadInput(f"{where}: a measurement has its own number of rounds; use --rounds")
-    if both := fixed & swept:
-        raise BadInput(f"--set {min(both)}: this setting is also an axis; remove one of the two")
+    for key in sorted(swept):
+        if options.link is not None and key.startswith(("transport", "resources.devices_per_process")):
+            raise BadInput(f"{key}: --link predicts one host for each device, over TCP; remove this axis")
+        if options.is_built_in and key.startswith(("model", "variant")):
+            raise BadInput(f"{key}: needs an experiment file; --params chooses the model of built-in cases")
     if options.target is not None and (options.is_built_in or options.listen or options.compose):
         raise BadInput(
             "--target: trains a file or a script on this host; name one, without --listen or --compose"
@@ -221,7 +226,7 @@ def _cases(
     unused: dict[str, str] = {}
     for choice, texts in product(_choices(options), combinations(axes)):
         varied = {option: value for option, value in choice.items() if "," in getattr(options, option)}
-        named = [f"--{option} {value}" for option, value in (varied or ({} if texts else choice)).items()]
+        named = [f"--{option} {value}" for option, value in varied.items()]
         named += _settings(texts)
         try:
             case, wanted = _without_unused(build, choice, texts, unused)
@@ -230,16 +235,14 @@ def _cases(
         except BadInput as error:
             reason = "; ".join(error.errors) if isinstance(error, InvalidSettings) else str(error)
             if isinstance(error.__cause__, ValidationError):
-                raise BadInput(f"{' '.join(named)}: {reason}") from error
+                raise BadInput(": ".join(filter(None, (" ".join(named), reason)))) from error
             refused.append(Refused(choice=" ".join(named), reason=reason))
         else:
             experiments |= {case.model_copy(update={"launcher": one}): wanted for one in options.launchers}
     if not experiments:
-        raise BadInput(
-            f"{options.file or 'hearsay bench'} with {refused[0].choice or '--rounds'}: {refused[0].reason}"
-        )
-    for key in unused.keys() - {key_of(one) for case in experiments for one in case.settings}:
-        raise BadInput(unused[key])
+        raise BadInput(": ".join(filter(None, (refused[0].choice, refused[0].reason))))
+    if idle := unused.keys() - {key_of(one) for case in experiments for one in case.settings}:
+        raise BadInput(unused[min(idle)])
     return experiments, tuple(refused)
 
 

@@ -55,16 +55,15 @@ def checkpoints_wall_s(
     if not (num_bytes := _checkpoint_bytes(traffic, experiment)):
         return 0.0
     all_s = _upload_wall_s(num_bytes, experiment.devices, link)
-    # While checkpoints travel, they share the coordinator's link with the other uploads, flow by flow.
+    # TCP gives all connections to the coordinator the same rate, so checkpoints prolong the other uploads.
     shared_s = uploads_s * experiment.devices / len(averaged_devices(experiment))
+    slowdown_s = shared_s + busy_s / experiment.devices  # a device's upload has this part of its own link
     schedule, rounds = CheckpointSchedule.of(experiment), min(rounds or LONG_RUN_ROUNDS, LONG_RUN_ROUNDS)
     wall_s = pending_s = 0.0
     for done in range(1, rounds + 1):
         sent_s = min(pending_s, period_s + shared_s)
         pending_s -= sent_s
-        wall_s += (
-            period_s + uploads_s + (shared_s + busy_s / experiment.devices) * sent_s / (period_s + shared_s)
-        )
+        wall_s += period_s + uploads_s + slowdown_s * sent_s / (period_s + shared_s)
         waited_s = 0.0
         if schedule.every and done % schedule.every == 0 and done < rounds:
             waited_s, pending_s = pending_s, all_s

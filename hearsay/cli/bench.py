@@ -111,7 +111,7 @@ def latency(
         str | None,
         typer.Option(
             metavar="SCORE",
-            help="Also train each case for all its rounds, and give its time to reach this score.",
+            help="Also train each case of a file or a script on this host, and give its time to this score.",
             show_default=False,
         ),
     ] = None,

@@ -47,7 +47,7 @@ class RoundRecords:
         """Evaluate the model and save a checkpoint if these are due, and report the round."""
         metrics = self._evaluate(round_, self.part) if self._is_evaluated(round_, learned) else {}
         if self.mean_model:
-            self.mean_model.end_round(round_)
+            self.mean_model.end_round(round_, on_sent=self.averager.watch.lap_upload)
             self.averager.watch.lap_evaluation()
         self.checkpoints.save_if_due(round_ + 1)
         is_last = self.averager.planner.is_last(round_)

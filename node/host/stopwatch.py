@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from operator import add
-from threading import get_ident
+from threading import local
 from time import perf_counter
 from typing import Literal, TypeAlias
 
@@ -60,6 +60,10 @@ class Stopwatch:
         self.evaluation_wall_s += now - self._lap
         self._lap = now
 
+    def lap_upload(self) -> None:
+        """End a lap in which the device has sent its model to the coordinator for an evaluation."""
+        self.lap_evaluation()
+
     def set_aside(self, stage: Stage, wall_s: float) -> None:
         """Move a part of the current lap to another stage."""
         self.add(stage, wall_s)
@@ -90,8 +94,7 @@ class OwnWorkStopwatch(Stopwatch):
     """
 
     def __init__(self) -> None:
-        self._thread = get_ident()
-        self._queued_s = queued_wall_s()
+        self._of_thread = local()  # an exchange may run in the background
         super().__init__()
 
     def restart(self) -> None:
@@ -109,13 +112,16 @@ class OwnWorkStopwatch(Stopwatch):
         self.set_aside("wait", self._take_queued_s())
         super().lap_evaluation()
 
+    def lap_upload(self) -> None:
+        """Count the upload as waiting, since its time depends on the link to the coordinator."""
+        self.lap("wait")
+
     def skip(self) -> None:
         """Leave out the time since the last lap."""
         self._take_queued_s()
         super().skip()
 
     def _take_queued_s(self) -> float:
-        if get_ident() != self._thread:  # an exchange in the background
-            return 0.0
-        before_s, self._queued_s = self._queued_s, queued_wall_s()
-        return self._queued_s - before_s
+        before_s: float = getattr(self._of_thread, "queued_s", 0.0)
+        self._of_thread.queued_s = queued_s = queued_wall_s()
+        return queued_s - before_s

@@ -45,10 +45,11 @@ class MeanModelClient:
         self._is_averaged = self.device in averaged_devices(self.experiment)
         self.control.on_message = self._receive
 
-    def end_round(self, round_: int) -> None:
+    def end_round(self, round_: int, on_sent: Callable[[], None] = lambda: None) -> None:
         """Send the parameters if an evaluation is due, and evaluate the means that wait; raises Leave."""
         if next_evaluation(self.experiment, round_) == round_:
             self._send(round_, is_final=False)
+            on_sent()
         self._evaluate()
 
     def leave(self, rounds_done: int) -> None:

@@ -83,19 +83,19 @@ def is_variance(name: str) -> bool:
 
 def _is_norm(layer: nn.Module) -> bool:
     """Return whether a layer normalises; the norms of torch and of other libraries share no base class."""
-    is_named = any(re.search(r"Norm(ali[sz]ation)?(\dd)?$", kind.__name__) for kind in type(layer).__mro__)
+    is_named = any(re.search(r"Norm(ali[sz]ation)?(?![a-z])", kind.__name__) for kind in type(layer).__mro__)
     return is_named and not any(True for child in layer.children() for _ in child.parameters())
 
 
 def _last_layer(layers: Iterable[nn.Module]) -> list[nn.Module]:
-    """Return the last of some layers that trains parameters of its own, apart from norms, if there is one."""
-    trained = (one for one in layers if any(p.requires_grad for p in one.parameters(recurse=False)))
+    """Return the last of some layers that trains a matrix of its own, apart from norms, if there is one."""
+    trained = (one for one in layers if any(p.requires_grad and p.ndim > 1 for p in own_tensors(one)))
     return [layer for layer in trained if not _is_norm(layer)][-1:]
 
 
-def _own_tensors(layer: nn.Module) -> list[torch.Tensor]:
+def own_tensors(layer: nn.Module) -> list[torch.Tensor]:
     """Return the tensors of a layer without those of its sublayers, also if they are parametrised."""
-    parametrised = layer.parametrizations.parameters() if is_parametrized(layer) else ()
+    parametrised = layer.get_submodule("parametrizations").parameters() if is_parametrized(layer) else ()
     return [*layer.parameters(recurse=False), *layer.buffers(recurse=False), *parametrised]
 
 
@@ -116,7 +116,7 @@ def _matching(
     for pattern in patterns:
         if pattern in (LAST_LAYER, NORMS):
             layers = last if pattern == LAST_LAYER else filter(_is_norm, module.modules())
-            if not (tensors := [one for layer in layers for one in _own_tensors(layer)]):
+            if not (tensors := [one for layer in layers for one in own_tensors(layer)]):
                 raise BadInput(
                     f"{key} = {pattern}: the model has no such layer with parameters; add one to your model, "
                     "or set model.norm for a built-in one"

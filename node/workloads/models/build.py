@@ -14,7 +14,7 @@ from node.learning.global_state.seeded import seeded
 from node.learning.inputs import Inputs, forward
 from node.learning.model.flat_model import FlatModel, flatten, initialise_
 from node.learning.model.modes import begin_training_, evaluating, on_trial, tracks_statistics
-from node.learning.model.roles import LAST_LAYER, named_tensors
+from node.learning.model.roles import LAST_LAYER, named_tensors, own_tensors
 from node.workloads.language.deepseek import deepseek
 from node.workloads.models.networks import cnn, mlp, vector
 from node.workloads.models.resnet import resnet20
@@ -146,11 +146,12 @@ def _build_custom(
 
 
 def _layers_called(module: nn.Module, example: Callable[[], Inputs]) -> list[nn.Module]:
-    """Return the layers in the order in which a forward pass uses their parameters.
+    """Return the layers in the order in which a forward pass applies their matrices.
 
     The result is empty if only the task can call the model.
     """
-    owners = {id(one): layer for layer in module.modules() for one in layer.parameters(recurse=False)}
+    layers = reversed(list(module.modules()))  # a layer comes after its parametrisations, and so owns them
+    owners = {one: layer for layer in layers for one in own_tensors(layer) if one.ndim > 1}
     called: list[nn.Module] = []
 
     class Recorder(TorchFunctionMode):
@@ -162,10 +163,12 @@ def _layers_called(module: nn.Module, example: Callable[[], Inputs]) -> list[nn.
             kwargs: dict[str, object] | None = None,
         ) -> object:
             result = func(*args, **(kwargs or {}))
-            if isinstance(result, torch.Tensor | tuple):  # not for a parameter's dtype or device
-                called.extend(
-                    owners[id(one)] for one in (*args, *(kwargs or {}).values()) if id(one) in owners
-                )
+            tensors = [one for one in (*args, *(kwargs or {}).values()) if isinstance(one, torch.Tensor)]
+            used = [owners[one] for one in tensors if one in owners]
+            if len(used) < len(tensors):
+                called.extend(used)
+            elif used and isinstance(result, torch.Tensor):  # such as a normalised or transposed weight
+                owners[result] = used[0]
             return result
 
     with evaluating(module), on_trial(module), torch.no_grad(), suppress(Exception):

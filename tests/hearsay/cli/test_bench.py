@@ -389,7 +389,7 @@ def bench(monkeypatch, tmp_path):
             begin(lambda n: step(n, interrupt), (repeat, size))
             return make_limits(repeat)
 
-        def case(wanted, folder, *, repeat, interrupt, launcher, rounds):
+        def case(wanted, folder, *, repeat, interrupt, launcher, rounds, own_work):
             [case] = (case for case, one in request.experiments.items() if one is wanted)
             begin(lambda n: step(n, interrupt), (repeat, case))
             return RunMeasurement(make_measurement(repeat), num_parameters=10, frame_bytes=40)

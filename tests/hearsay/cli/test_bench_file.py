@@ -60,7 +60,7 @@ def test_bad_input_leaves_no_files(file, shell):
         (file, "--set", "fault=[{kind='kill', devices=[0], round=1}]"): "has planned faults",
         (file, "--compose", "--set", "transport.kind=memory"): "containers need zmq",
         (file.with_name("none.toml"),): "none.toml: cannot be read",
-        ("--set", "devices=4"): "--set devices=4: changes an experiment file; name one",
+        ("--set", "devices=4"): "--set devices=4: changes a file or a script",
         ("--compose", "--listen", "tcp://127.0.0.1:1", "--secret", file): "--listen, --compose:",
     }
     for arguments, what in faults.items():

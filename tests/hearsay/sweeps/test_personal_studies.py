@@ -205,8 +205,7 @@ def test_spelling_out_the_default_mix_changes_nothing(tmp_path):
     assert mixes(file, "method=fedavg,fedper", overrides=["data.test_mix=auto"]) == [True, True]
     assert mixes(file, "method=fedavg,fedper", overrides=["data.test_mix=own"]) == [True, True]
     assert mixes(file, "method=fedavg,fedper", overrides=["data.test_mix=common"]) == [False, False]
-    with pytest.raises(BadInput, match=r"data\.test_mix"):
-        mixes(file, "data.test_mix=own,common")
+    assert mixes(file, "data.test_mix=own,common") == [True, False]
 
 
 def test_fine_tuning_shares_the_budgets_with_the_training_before_it(tmp_path):

@@ -57,11 +57,12 @@ class NormedLinear(nn.Linear):
 
 
 class OtherHeads(nn.Module):
-    """Has a parameter of its own, and a head that is no plain linear layer."""
+    """Has parameters of its own, and a head that is no plain linear layer."""
 
     def __init__(self, num_classes, style):
         super().__init__()
-        self.offset, self.body = nn.Parameter(torch.zeros(4)), nn.Linear(4, 6)
+        self.offset, self.body = nn.Parameter(torch.zeros(1, 4)), nn.Linear(4, 6)
+        self.temperature = nn.Parameter(torch.ones(()))
         self.head = {
             "subclass": NormedLinear(6, num_classes),
             "parametrised": nn.utils.parametrizations.weight_norm(nn.Linear(6, num_classes)),
@@ -69,9 +70,10 @@ class OtherHeads(nn.Module):
         }[style]
 
     def forward(self, x):
+        weight = nn.functional.normalize(self.head[0]) if isinstance(self.head, nn.ParameterList) else None
         x = self.body(x + self.offset).relu()
-        x = x @ self.head[0] if isinstance(self.head, nn.ParameterList) else self.head(x)
-        return x.to(self.offset.dtype)
+        x = self.head(x) if weight is None else x @ weight
+        return x.to(self.offset.dtype) / self.temperature
 
 
 @pytest.mark.parametrize("style", ["subclass", "parametrised", "functional"])
