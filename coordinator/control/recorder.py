@@ -151,7 +151,7 @@ class Recorder:
                 *(line for device in sorted(early) for line in early.pop(device).warnings),
             )
             noted = with_notes(started, self._roster.experiment, data, warnings)
-            self._folder.record(noted)
+            self._folder.record(noted.model_copy(update={"is_restart": self._folder.is_resumed}))
             is_repetition = self._folder.path.parent.name == COMPARE  # the first run has shown the notes
             self._view.show(started if is_repetition else noted)
         for member in members:

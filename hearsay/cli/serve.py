@@ -3,6 +3,7 @@
 import gc
 from contextlib import suppress
 from pathlib import Path
+from time import time_ns
 from typing import Annotated
 
 import typer
@@ -33,14 +34,14 @@ def serve(
         bool,
         typer.Option(
             "--attached",
-            help="For scripts that start runs: DIR may be missing or empty, and the server exits when "
-            "standard input is closed.",
+            help="For scripts that start runs: the dashboard opens on the next new run, and the server exits "
+            "when standard input is closed.",
         ),
     ] = False,
 ) -> None:
     """Serve the dashboard for running and finished runs.
 
-    Prints its address, and serves until Ctrl-C. It only reads, and finds new runs automatically. Connections
+    Prints its address, and serves until Ctrl-C. It only reads, and waits for new runs. Connections
     are not encrypted, so use an SSH tunnel across networks. See `hearsay docs dashboard`.
 
     Example: hearsay serve runs
@@ -49,6 +50,9 @@ def serve(
         from hearsay.dashboard.assets import chart_library
         from hearsay.dashboard.serving.address import listen
 
+        began_ns = time_ns()
+        if not (attached or folder.is_dir() or (folder.parent.is_dir() and not folder.exists())):
+            raise BadInput(f"{folder}: no such folder; name a run, a sweep or a folder of runs, such as runs")
         if port is not None and not 0 <= port <= MAX_PORT:
             raise BadInput(f"--port {port}: must be >= 0 and <= {MAX_PORT}")
         if not host:
@@ -63,8 +67,9 @@ def serve(
 
             freeze_objects()
             gc.enable()
-            catalogue = Catalogue(folder, is_live=attached)
+            catalogue = Catalogue(folder, live_since_ns=began_ns if attached else None)
             if not attached:
-                catalogue.require_runs(folder, ", or start one with hearsay run FILE --live")
-                typer.echo(f"dashboard of {folder}, until Ctrl-C: {address.url}")
+                catalogue.search()
+                waits = "" if catalogue.folders else ", which has no run yet"
+                typer.echo(f"dashboard of {folder}{waits}, until Ctrl-C: {address.url}")
             serve(catalogue, address, attached=attached)

@@ -49,10 +49,10 @@ class _Entry:
 class Catalogue:
     """The runs in a folder, by their paths in it. Symbolic links to folders are not followed."""
 
-    def __init__(self, root: Path, *, is_live: bool = False) -> None:
+    def __init__(self, root: Path, *, live_since_ns: int | None = None) -> None:
         self.root = Path(os.path.realpath(root))
-        self._is_live = is_live
-        """Whether the server belongs to a run, whose folder may not exist yet."""
+        self._live_since_ns = live_since_ns
+        """If the server belongs to a run: its start. Runs that were created before it are other ones."""
         self.folders: dict[str, Path] = {}
         """Id -> folder at the last search: the newest run first, and each before its repetitions."""
         self.sweeps: dict[str, Path] = {}
@@ -71,12 +71,12 @@ class Catalogue:
                 self._sweep_of[id_] = as_text(path.parents[1].as_posix())
                 self.sweeps[self._sweep_of[id_]] = folder.parents[1]
 
-    def require_runs(self, shown: Path, hint: str = "") -> None:
+    def require_runs(self, shown: Path) -> None:
         """Search, and raise BadInput if there is no run; shown: the folder as the user named it."""
         self.search()
         if not self.folders:
             what = "has no run" if self.root.is_dir() else "no such folder"
-            raise BadInput(f"{shown}: {what}; name a run, a sweep or a folder of runs, as in runs/NAME{hint}")
+            raise BadInput(f"{shown}: {what}; name a run, a sweep or a folder of runs, as in runs/NAME")
 
     def index(self) -> Object:
         """Return the list of the runs that the last search found."""
@@ -91,19 +91,14 @@ class Catalogue:
         runs = [
             {"id": id_, "label": name if id_ == "." else id_, "status": entry.status}
             | {"sweep": self._sweep_of.get(id_)}
+            | {"is_earlier": id_ != "." and entry.changed_ns[0] < (self._live_since_ns or 0)}
             | unknown
             | entry.facts
             | {"settings": {key: entry.shown(key) for key in differing}}
             for id_, entry in zip(self.folders, self._entries.values(), strict=True)
         ]
         sweeps = [{"id": id_, "label": name if id_ == "." else id_} for id_ in self.sweeps]
-        return {
-            "folder": name,
-            "runs": runs,
-            "differing": differing,
-            "sweeps": sweeps,
-            "is_live": self._is_live,
-        }
+        return {"folder": name, "runs": runs, "differing": differing, "sweeps": sweeps}
 
     def _entry(self, folder: Path) -> _Entry:
         changed, known = changed_ns(folder, EXPERIMENT, SUMMARY, EVENTS), self._entries.get(folder)
@@ -121,7 +116,9 @@ class Catalogue:
         name = str(score.get("name")) if isinstance(score, dict) else "accuracy" * bool(summary)
         if summary.get("mean_model_score") is not None:  # as in `hearsay table`
             name, mean = f"{name}, averaged model", summary["mean_model_score"]
+        reach = summary.get("reach")
         facts = {
+            "learned_apart": isinstance(reach, dict) and bool(reach.get("warnings")),
             "name": experiment.name,
             "rounds": summary.get("rounds"),
             "valid": summary.get("valid"),

@@ -9,6 +9,7 @@ import numpy as np
 from pydantic import ValidationError
 from pydantic_core import to_json
 
+from coordinator.results.folder.run_folder import keeps_rounds
 from coordinator.results.history.energy_totals import by_device
 from coordinator.results.history.history import LOSS, MEAN_MODEL
 from coordinator.results.history.run_state import DeviceState
@@ -103,6 +104,7 @@ def run_document(id_: str, follower: Follower) -> Object:
     }
     try:
         summary = _summary(follower, record)
+        restarts = follower.status == "stopped" and not (started.has_script or keeps_rounds(follower.folder))
     except (BadInput, OSError, ArithmeticError, LookupError, ValueError) as error:  # of damaged files
         return document | {"warnings": [*started.warnings, *faults, f"no summary: {error}"]}
     leading = summary.reach.warnings if summary.reach else ()
@@ -110,6 +112,7 @@ def run_document(id_: str, follower: Follower) -> Object:
         "stragglers": summary.stragglers or Stragglers(),
         "score_warning": next((line for line in summary.warnings if NO_BETTER in line), ""),
         "noise_warning": next((line for line in summary.warnings if line.startswith(NOISY)), ""),
+        "restarts": restarts,
         "valid": summary.valid,
         "invalid_reason": summary.invalid_reason,
         "warnings": [*dict.fromkeys((*leading, *summary.warnings, *summary.epsilon_caveats)), *faults],

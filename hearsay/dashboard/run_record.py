@@ -38,6 +38,10 @@ class RunRecord(RunState):
             self._note_faults(event)
         elif event.kind == "ended" and event.how != "finished":
             incident = Incident(self.rounds, None, event.kind, f"the run {event.how}")
+        elif event.kind == "started" and event.is_restart:
+            incident = Incident(
+                0, None, "resumed", "the run was restarted, since it had no common checkpoint"
+            )
         elif event.kind == "thinned":
             self.timeline.add_thinned(event.device, event.totals, self.history.devices[event.device].wall_s)
         if incident:

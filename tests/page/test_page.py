@@ -275,9 +275,11 @@ def assert_verdicts_of_the_summary_come_first(page):
         ({}, "", "Yes"),
         ({"reach": {"warnings": ["two groups"]}}, "", "Not together"),
         ({"how": "failed"}, "", "The run failed"),
-        ({}, "no better", "No better than guessing"),
+        ({}, "the averaged model (0.9) is no better", "No better than guessing"),
     ):
         assert page.evaluate(judge, [changes, warning]) == f"{verdict}: s 0.9000, averaged model"
+    of_devices = page.evaluate(judge, [{}, "the devices (0.5) is no better"])
+    assert of_devices == "No better than guessing: s 0.5000, mean over devices"
 
 
 def assert_forgets_frames_that_a_resume_replaces(page):
@@ -483,7 +485,7 @@ def test_sweep_shows_every_condition(browser, serve, tmp_path):
         assert [y[-1] for _, y in plotted(page, "score")] == near([(snr + 1.5) / 20 for snr in range(13)])
         traces = page.locator("#chart-score").evaluate("chart => chart.data")
         colours = [trace["line"]["color"] for trace in traces if "name" in trace]
-        assert [trace["fillcolor"][:7] for trace in traces if "fillcolor" in trace] == colours
+        assert not any("fillcolor" in trace for trace in traces)
         assert len(set(colours)) == 13
         costs = [value(cells(page, "conditions", column)[0].split()[0]) for column in (5, 6, 7)]
         assert costs == [2, 4, 0.0006], "joules, simulated seconds and megabytes"
@@ -500,6 +502,14 @@ def test_sweep_shows_every_condition(browser, serve, tmp_path):
         page.locator("#to-sweep").click()
         page.locator("#conditions").wait_for()
         assert len(plotted(page, "score")) == 13
+
+        for text in ("Plot all", "Plot none"):
+            page.get_by_text(text).click()
+        for snr in (1, 2, 3):
+            page.get_by_label(f"Plot radio.snr_db={snr}", exact=True).check()
+        page.wait_for_function("document.querySelector('#chart-score').data.length === 9")
+        traces = page.locator("#chart-score").evaluate("chart => chart.data")
+        assert [trace["fillcolor"][:7] for trace in traces if "fillcolor" in trace] == colours[1:4]
 
 
 @pytest.mark.long
@@ -611,7 +621,7 @@ def test_page_continues_with_a_new_server(browser, serve, tmp_path):
     write_run(tmp_path / "ward", [STARTED, *rounds_of([0]), stopped])
     url, server = serve(tmp_path)
     with open_page(browser, url, loses_server=True) as page:
-        assert shown(page, "#alerts", "Stopped").endswith("hearsay resume with its folder.")
+        assert shown(page, "#alerts", "Stopped").endswith("resume with its folder will restart the run.")
         server.send_signal(signal.SIGINT)
         shown(page, "#connection", "The server has stopped")
         server.communicate(timeout=RUN_WALL_S)

@@ -103,6 +103,8 @@ class Started(Message):
     """Whether the devices choose the number of rounds, and end the run by leaving together."""
     at_sites: bool = False
     """Whether the devices are invited sites; false in logs before release 0.7."""
+    is_restart: bool = False
+    """Whether a resume has begun the run anew, since there was no checkpoint; false before release 0.12."""
     startup_wall_s: float
     """Host seconds from the start of the first process to this event."""
 

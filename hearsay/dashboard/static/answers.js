@@ -1,21 +1,28 @@
 // The three answers at the top of the page.
 
-import { MEAN_MODEL, METRICS } from "./charts.js";
+import { MEAN_MODEL, METRICS, NMSE } from "./charts.js";
 import { byId, write } from "./dom.js";
 import { count, isNumber, median, number, percent, plural, sum } from "./format.js";
 import { gradeOf, GRADES, rowsOf } from "./links.js";
 
 const STILL_READING = ["", "Not known yet", "The log is still being read."];
 const MAX_NAMED = 8;
+/** If even the best link loses this share, no single link is to blame. */
+const WEAK_SHARE = 0.5;
 const LEAST_CHANGE = 0.02;
 const ENOUGH_POINTS = 10;
 const STANDARD_ERRORS = 3;
 /** Median of the absolute second differences of Gaussian noise, in standard deviations. */
 const SECOND_DIFFERENCE = 0.6745 * Math.sqrt(6);
 
-export function drawAnswers(run) {
+export function drawAnswers(run, choose) {
   answer("learning", learning(run));
   answer("worst-link", worstLink(run));
+  byId("show-error").hidden = !(run.noise_warning && run.curves[METRICS + NMSE]);
+  byId("show-error").onclick = () => {
+    choose({ metric: NMSE });
+    byId("metric").focus();
+  };
   const { devices, findings } = run.stragglers;
   const reason = findings.map(sentence).join(" ");
   const names = `Device${devices.length > 1 ? "s" : ""} ${devices.slice(0, MAX_NAMED).join(", ")}`;
@@ -66,6 +73,11 @@ function learning({ curves, score, summary, score_warning: scoreWarning, rounds,
   }
   if (summary?.how === "failed") return say("bad", "The run failed");
   if (summary?.reach?.warnings.length) return say("warn", "Not together");
+  // The warning names the models that it judges, and the averaged one may be much better than the devices'.
+  if (scoreWarning && isAveraged && !scoreWarning.includes("the averaged model (")) {
+    const averaged = `Averaged model ${number(summary.mean_model_score)}.`;
+    return ["warn", `No better than guessing: ${ofDevices}, mean over ${holder}s`, `${averaged} ${reason}`];
+  }
   if (scoreWarning) return say("warn", "No better than guessing");
 
   if (!planned && rounds > 0 && scores.length + losses.length === 0) {
@@ -112,6 +124,10 @@ function worstLink(run) {
   if (failed === 0) {
     const nothing = run.has_radio ? "No packet was lost" : "No frame was missing";
     return ["good", "None", `${nothing} on ${plural(links.length, "link")}.`];
+  }
+  if (run.has_radio && links.length > 1 && links.at(-1).failed >= WEAK_SHARE) {
+    const range = [...new Set([links.at(-1), links[0]].map((one) => percent(one.failed)))].join(" to ");
+    return ["bad", "The whole radio is too weak", `All ${count(links.length)} links lose ${range}.`];
   }
   const expected = !run.has_radio ? "" : [
     isNumber(planned) && `expected ${percent(planned)} per attempt`,

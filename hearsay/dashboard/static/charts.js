@@ -18,6 +18,7 @@ export const METRICS = "metrics/";
 export const MEAN_MODEL = "mean_model_";
 export const NOT_TOGETHER = "Devices that did not learn together cannot form the averaged model.";
 const AGGREGATION_ERROR = "aggregation_";
+export const NMSE = `${AGGREGATION_ERROR}nmse`;
 const LOG_FROM_DECADES = 2;
 const MOST_TICKS = 5;
 const MARKERS_UP_TO = 12;
@@ -28,8 +29,10 @@ const CONFIG = { displayModeBar: false, showTips: false };
 let library = null;
 let loading = null;
 
-const labelOf = (metric) =>
-  metric.startsWith(MEAN_MODEL) ? `${metric.slice(MEAN_MODEL.length)}, averaged model` : metric;
+function labelOf(metric) {
+  if (metric === NMSE) return "aggregation error (NMSE)";
+  return metric.startsWith(MEAN_MODEL) ? `${metric.slice(MEAN_MODEL.length)}, averaged model` : metric;
+}
 
 /** Return the most points that any of some runs or conditions has in each curve, by its key. */
 export function countPoints(allCurves, lengthOf) {
@@ -116,7 +119,7 @@ export function drawCharts({ id, version, metric, axis, numPoints, linesOf, mark
     chart.drawn = state;
     // A logarithmic axis cannot show a band that reaches 0, so it ends below the chart.
     const floor = isLog && fitsMeans ? 10 ** (layout.yaxis.range[0] - 1) : -Infinity;
-    const bands = lines.flatMap((line) => (line.band ? bandOf(line, lines.length, floor) : []));
+    const bands = lines.flatMap((line) => (line.band ? bandOf(line, floor) : []));
     library.react(chart, [...bands, ...lines.map((line) => traceOf(line, lines.length))], layout, CONFIG);
   }
 }
@@ -136,7 +139,7 @@ function arrange(numPoints, metric) {
   score.parentElement.dataset.count = [score, loss, consensus].filter((one) => !one.hidden).length;
 }
 
-export const shadeOf = ({ colour }, numLines) => colour + (numLines > MAX_LINES ? "12" : "2e");
+export const shadeOf = ({ colour }) => `${colour}2e`;
 
 function traceOf({ label, style, x, y }, numLines) {
   return {
@@ -150,11 +153,11 @@ function traceOf({ label, style, x, y }, numLines) {
   };
 }
 
-function bandOf({ style, x, band: [low, high] }, numLines, floor) {
+function bandOf({ style, x, band: [low, high] }, floor) {
   const edge = { x, mode: "lines", line: { width: 0 }, hoverinfo: "skip" };
   return [
     { ...edge, y: low.map((y) => (y !== null && y < floor ? floor : y)) },
-    { ...edge, y: high, fill: "tonexty", fillcolor: shadeOf(style, numLines) },
+    { ...edge, y: high, fill: "tonexty", fillcolor: shadeOf(style) },
   ];
 }
 

@@ -31,7 +31,7 @@ export function drawCurves(run, compared, view, redraw) {
   const hasAxis = (name) => Object.values(run.curves).every((curve) => curve[name] !== null);
   const isTogether = compared.every(({ run: one }) => !one?.summary?.reach?.warnings.length);
   const numPoints = countPoints(compared.map(({ run: one }) => one?.curves ?? {}), ({ mean }) => mean.length);
-  const { metric, axis } = chooseCurves(run.score.name, Object.keys(run.curves), hasAxis, view);
+  const { metric, axis } = chooseCurves(run.score.name, [...numPoints.keys()], hasAxis, view);
   const isAlone = compared.length === 1;
   const linesOf = (key) =>
     compared.flatMap(({ label, style, run: one }) => {
@@ -55,7 +55,7 @@ function drawKey(run, compared, key, axis, isTogether) {
   const band = svg(
     "svg",
     { width: 16, height: 12 },
-    svg("rect", { width: 16, height: 12, fill: shadeOf(compared[0].style, 1) }),
+    svg("rect", { width: 16, height: 12, fill: shadeOf(compared[0].style) }),
   );
   const lacks = (one) => {
     if (!one) return " (not read)";

@@ -11,7 +11,8 @@ export const GRADES = [
   { below: 0.01, name: "< 1 %", tone: "good" },
   { below: 0.05, name: "1–5 %", tone: "warn" },
   { below: 0.2, name: "5–20 %", tone: "warn" },
-  { below: Infinity, name: "≥ 20 %", tone: "bad" },
+  { below: 0.95, name: "20–95 %", tone: "bad" },
+  { below: Infinity, name: "cut (≥ 95 %)", tone: "bad" },
 ];
 
 export const gradeOf = (failed) => GRADES.findIndex(({ below }) => failed < below);

@@ -14,7 +14,7 @@ import { drawHeader, drawNotes, drawTotals } from "./overview.js";
 import { chooseRuns, drawRuns, withShortLabels } from "./runs.js";
 import { drawSettings } from "./settings.js";
 import { openSource } from "./source.js";
-import { ACTIVE, drawSweep, withStatus } from "./sweep.js";
+import { drawSweep, withStatus } from "./sweep.js";
 import { drawTimeline } from "./timeline.js";
 import { drawTraffic } from "./traffic.js";
 import { drawWaiting } from "./waiting.js";
@@ -54,10 +54,8 @@ let timer;
 const source = openSource({
   index(index) {
     known.index = withShortLabels(index);
-    // The page stays with its first run. With `--live`, that is the one that goes on, and it may come later.
-    if (
-      view.run === null && index.runs.length > 0 && (!index.is_live || ACTIVE.includes(index.runs[0].status))
-    ) {
+    // The page stays with its first run. With `--live`, that is the one which starts after the server.
+    if (view.run === null && index.runs.length > 0 && !index.runs[0].is_earlier) {
       view.run = chooseRuns(known.index, view).shown;
       history.replaceState(null, "", addressOf(view));
     }
@@ -147,7 +145,7 @@ function draw() {
   drawHeader(known.index, shown, run, known.connection, view.run);
   byId("content").hidden = !run?.frame;
   if (!run?.frame) return;
-  drawAnswers(run);
+  drawAnswers(run, choose);
   drawTotals(run);
   drawNotes(run);
   drawSettings(run);

@@ -16,6 +16,8 @@ const CONNECTION = {
 const SILENT =
   "The run is unfinished and its log has stopped growing. If the coordinator has exited, continue with hearsay resume.";
 const STOPPED = "To continue the run, use hearsay resume with its folder.";
+const RESTARTS =
+  "The devices have no common checkpoint yet, so hearsay resume with its folder will restart the run.";
 const STOPPED_IN_SWEEP = "To continue the run, repeat the command of its sweep.";
 
 /** run: the document of the run or sweep with the id `shown`, if it has arrived. wanted: the id in the address. */
@@ -76,7 +78,8 @@ function nothingYet(index, shown, run, connection, wanted) {
 function drawAlerts(run, sweep) {
   const alerts = [
     run?.valid === false && ["bad", "Invalid results", run.invalid_reason],
-    run?.status === "stopped" && ["warn", "Stopped", sweep ? STOPPED_IN_SWEEP : STOPPED],
+    run?.status === "stopped" &&
+    ["warn", "Stopped", sweep ? STOPPED_IN_SWEEP : run.restarts ? RESTARTS : STOPPED],
     run?.status === "silent" && ["warn", "No progress", SILENT],
     ...(run?.warnings ?? []).map((text) => ["warn", "Warning", text]),
   ].filter(Boolean);

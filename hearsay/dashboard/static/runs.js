@@ -6,6 +6,7 @@ import { MAX_LINES, sampleOf, stylesOf } from "./lines.js";
 
 const COMPARED_AT_FIRST = 6;
 const ENDED = ["finished", "stopped", "failed"];
+const APART = "†";
 let drawn = "";
 
 /** Return the list of runs without a folder that all labels begin with, such as that of a sweep's points. */
@@ -54,11 +55,16 @@ export function drawRuns(index, shown, compared, choose) {
     ...new Set(index.runs.filter(({ score }) => score !== null).map((one) => one.score_name)),
   ];
 
-  const row = ({ id, label, status, valid, rounds, score, score_name: scoreName, settings }) => {
+  const row = ({ id, label, status, valid, rounds, score, score_name: scoreName, settings, ...more }) => {
     const hasEnded = ENDED.includes(status); // a resumed run may still have its earlier summary
+    const scoreText = scoreNames.length < 2 || score === null
+      ? number(score)
+      : `${scoreName} ${number(score)}`;
+    const tabindex = id === shown ? null : -1;
     const place = compared.indexOf(id);
     const box = html("input", {
       type: "checkbox",
+      tabindex,
       "data-key": `compare ${id}`,
       "aria-label": `Compare ${label}`,
       checked: place >= 0,
@@ -81,6 +87,7 @@ export function drawRuns(index, shown, compared, choose) {
         html("button", {
           type: "button",
           class: "plain",
+          tabindex,
           "data-key": `show ${id}`,
           "aria-current": id === shown && "true",
           click: show,
@@ -88,11 +95,7 @@ export function drawRuns(index, shown, compared, choose) {
       ),
       html("td", { class: "prose" }, hasEnded && valid === false ? `${status}, invalid` : status),
       html("td", {}, count(hasEnded ? rounds : null)),
-      html(
-        "td",
-        {},
-        scoreNames.length < 2 || score === null ? number(score) : `${scoreName} ${number(score)}`,
-      ),
+      html("td", {}, hasEnded ? scoreText + (more.learned_apart ? APART : "") : number(null)),
       keys.map((key) => html("td", { class: "prose setting" }, settings[key] || "–")),
     );
   };
@@ -110,10 +113,28 @@ export function drawRuns(index, shown, compared, choose) {
         keys.map((key) => html("th", { class: "prose setting" }, key === "rounds" ? "rounds planned" : key)),
       ),
     ),
-    html("tbody", {}, index.runs.toSorted((one, other) => isAkin(other) - isAkin(one)).map(row)),
+    html(
+      "tbody",
+      { keydown: moveFocus },
+      index.runs.toSorted((one, other) => isAkin(other) - isAkin(one)).map(row),
+    ),
   );
   write(
     card.querySelector(".note"),
-    `${compared.length} of ${plural(index.runs.length, "run")} plotted`,
+    [
+      `${compared.length} of ${plural(index.runs.length, "run")} plotted`,
+      index.runs.some((one) => one.learned_apart) && `${APART} its devices did not learn together`,
+    ].filter(Boolean).join(" · "),
   );
+}
+
+/** Tab stops only at the shown run, so that a long list is quickly passed. The arrow keys reach the others. */
+function moveFocus(event) {
+  const step = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -2, ArrowDown: 2 }[event.key];
+  if (!step) return;
+  event.preventDefault();
+  const controls = [...event.currentTarget.querySelectorAll("[data-key]")]; // two in each row
+  let place = controls.indexOf(event.target) + step;
+  while (controls[place]?.disabled) place += step;
+  controls[place]?.focus();
 }

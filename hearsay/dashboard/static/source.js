@@ -1,6 +1,7 @@
 // Where the documents come from: the server, or the file of `hearsay report --html`.
 
 import { byId } from "./dom.js";
+import { ACTIVE } from "./sweep.js";
 
 const RETRY_MS = 2000;
 /** Browsers open six connections to a server. Only the tabs that were used last keep a stream, so that two stay free. */
@@ -16,6 +17,9 @@ export function openSource(on) {
 }
 
 function fromFile({ index, runs, frames, sweeps }, on) {
+  for (const run of [...index.runs, ...Object.values(runs)]) {
+    if (ACTIVE.includes(run.status)) run.status = "unfinished when saved";
+  }
   return {
     follow(ids) {
       for (const id of ids) {

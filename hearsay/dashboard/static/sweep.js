@@ -7,6 +7,8 @@ import { bytes, count, isNumber, joules, largest, number, plural, seconds, small
 import { MAX_LINES, sampleOf, styleOf } from "./lines.js";
 
 const PROBLEMS = ["failed", "invalid"];
+/** More bands than this merge, and hide the lines. */
+const MAX_BANDS = 3;
 export const ACTIVE = ["starting", "running"];
 let drawn = "";
 
@@ -201,12 +203,13 @@ function drawMeans(sweep, view, redraw) {
     sweep.conditions.some(({ curves }) => Object.values(curves).some((one) => name in one));
   const { metric, axis } = chooseCurves(sweep.score.name, [...numPoints.keys()], hasAxis, view);
   const plotted = sweep.conditions.filter(({ label }) => !view.omitted.includes(label));
+  const hasBands = plotted.length <= MAX_BANDS;
   const linesOf = (key) =>
     plotted.flatMap(({ label, style, curves }) => {
       const [curve, remark] = curveOf(curves, key);
       if (!curve?.[axis]) return [];
       const { x, mean, half_width: half } = curve[axis];
-      const band = half && [-1, 1].map((sign) => mean.map((y, i) => y + sign * half[i]));
+      const band = hasBands && half && [-1, 1].map((sign) => mean.map((y, i) => y + sign * half[i]));
       return { label: label + remark, style, x, y: mean, band };
     });
   const curvesOf = ({ curves }) => Object.values(curves).flatMap((one) => one[axis] ?? []);
@@ -219,7 +222,13 @@ function drawMeans(sweep, view, redraw) {
       )
       : html("span", {}, `${plural(plotted.length, "condition")}; the table has their colours.`),
     all.some((curve) => curve.half_width) &&
-      html("span", {}, "Mean over seeds with its 95 % confidence interval."),
+      html(
+        "span",
+        {},
+        hasBands
+          ? "Mean over seeds with its 95 % confidence interval."
+          : `Mean over seeds. Plot at most ${MAX_BANDS} conditions to see confidence intervals.`,
+      ),
     axis === "round" && all.some((curve) => curve.is_cut) &&
       html("span", {}, "A curve ends where the values of one of its runs end."),
     !sweep.learned_together && metric.startsWith(MEAN_MODEL) &&

@@ -118,11 +118,10 @@ def test_default_port_is_the_next_free_one():
 
 def test_bad_input(shell, small, tmp_path):
     write_run(tmp_path / "run", [STARTED])
-    (tmp_path / "empty").mkdir()
     with listen("127.0.0.1", 0) as used:
         for arguments, why in (
-            (("serve", tmp_path / "absent"), "no such folder"),
-            (("serve", tmp_path / "empty"), "hearsay run FILE --live"),
+            (("serve", tmp_path / "absent/runs"), "no such folder"),
+            (("serve", small), "no such folder"),
             (("serve", tmp_path / "run", "--port", used.port), "is in use"),
             (("serve", tmp_path / "run", "--port", 65_536), "<= 65535"),
             (("run", small, "--out", tmp_path / "new", "--live", "--port", used.port), "is in use"),
