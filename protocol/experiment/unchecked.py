@@ -124,7 +124,7 @@ class UncheckedExperiment(Section):
 
     @property
     def has_own_test_mix(self) -> bool:
-        """Whether the rows of a common test set are dealt out to the devices, if the labels are classes."""
+        """Whether each device is tested on a part of the shared test set with its own class distribution."""
         data = self.data
         may_have_classes = self.task.kind == "classification" or is_custom(self.task.kind)
         if self.has_site_data or data.partition == "groups" or not may_have_classes:
@@ -291,7 +291,7 @@ class UncheckedExperiment(Section):
 
     @property
     def has_uneven_weights(self) -> bool:
-        """Whether devices take the plain mean of neighbourhoods whose sizes may differ."""
+        """Whether devices use uniform mixing weights on an undirected graph whose degrees may differ."""
         graph = self.graph
         is_even = (graph.is_regular and not self.devices_leave) or graph.kind == "random_pairs"
         is_uneven = graph.weights == "uniform" and not (is_even or graph.is_directed or self.devices <= 2)

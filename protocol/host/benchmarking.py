@@ -14,13 +14,16 @@ def is_benchmarked() -> bool:
 
 
 def times_own_work() -> bool:
-    """Return whether the time in which this device has no core should count as waiting."""
+    """Return whether this device's benchmark counts time queued for a CPU core as waiting, not as work."""
     return os.environ.get(VARIABLE) == _OWN_WORK
 
 
 @contextmanager
 def benchmarking(*, own_work: bool = False) -> Iterator[None]:
-    """Mark the devices that this process starts within the context; own_work: see `times_own_work`."""
+    """Tell the device processes started in this context that they are being benchmarked.
+
+    With `own_work`, they count time queued for a CPU core as waiting, not as work.
+    """
     before = os.environ.get(VARIABLE)
     os.environ[VARIABLE] = _OWN_WORK if own_work else "1"
     try:

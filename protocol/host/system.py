@@ -281,7 +281,7 @@ def has_output_in(pid: int, file: Path) -> bool:
 
 
 def queued_wall_s() -> float:
-    """Return the seconds for which this thread has been ready to run without a core; only Linux tells."""
+    """Return the total seconds that this thread has waited for a CPU core; 0 unless Linux reports it."""
     try:
         return int(Path("/proc/thread-self/schedstat").read_bytes().split()[1]) / 1e9
     except OSError:

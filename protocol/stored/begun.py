@@ -25,16 +25,19 @@ TuneOn: TypeAlias = Literal["test", "holdout", "validation"]
 
 
 class Study(BaseModel, frozen=True):
-    """What a study keeps from its beginning, even if all its runs are replaced."""
+    """The Hearsay release and the tuning criterion with which a study (a folder of related runs) began.
+
+    They stay in effect even if all runs of the study are replaced.
+    """
 
     begun_by: Release = RELEASE
     tuned_on: TuneOn | None = None
 
 
 def as_begun(file: TomlSource, out: Path | None, known: Release | None = None) -> Document:
-    """Read an experiment file, with the defaults of the release that began a folder; raises BadInput.
+    """Read an experiment file with the defaults of the release that first used `out`; raises BadInput.
 
-    known: the release, for callers with many files.
+    Callers with many files can pass that release as `known`, which saves looking it up.
     """
     document = read_experiment(file)
     if out is None or document.begun_by or (release := known or read_study(out).begun_by) == RELEASE:
@@ -44,7 +47,7 @@ def as_begun(file: TomlSource, out: Path | None, known: Release | None = None) -
 
 
 def read_study(folder: Path | None) -> Study:
-    """Return how a study or a run began, and today's terms for a new folder; raises BadInput."""
+    """Return a folder's original release and tuning criterion, or defaults if it is new; raises BadInput."""
     if folder is None or not isdir(folder := _home(folder)):  # noqa: PTH112  # is_dir raises for long names
         return Study()
     if recorded := read_stored(folder / STUDY, Study.model_validate_json, "restore it, or delete it"):
@@ -60,7 +63,7 @@ def read_study(folder: Path | None) -> Study:
 
 
 def record_study(folder: Path, tuned_on: TuneOn | None = None) -> None:
-    """Write the record of a study, unless it has one with this way of tuning; raises BadInput."""
+    """Save a study's original release and its tuning criterion, unless already saved; raises BadInput."""
     file, before = _home(folder) / STUDY, read_study(folder)
     if file.exists() and tuned_on in (None, before.tuned_on):
         return
@@ -73,5 +76,5 @@ def record_study(folder: Path, tuned_on: TuneOn | None = None) -> None:
 
 
 def _home(folder: Path) -> Path:
-    """Return the folder with the record; tuning runs share that of their study."""
+    """Return the folder that holds the study's record, which for a tuning folder is the parent study."""
     return folder.parent if folder.name == TUNING and isfile(folder.parent / STUDY) else folder  # noqa: PTH113

@@ -25,7 +25,7 @@ The metadata then have this key too: with the reason why no run can resume from 
 
 
 def checkpoint_attributes(file: Path) -> str | None:
-    """Return that entry of a checkpoint's metadata; None if it has none, or cannot be read."""
+    """Return the custom components' attributes in a checkpoint's metadata; None if absent or unreadable."""
     with suppress(BadInput):
         return TensorFile.read(file).metadata.get(ATTRIBUTES)
     return None

@@ -84,10 +84,10 @@ class Topology:
         return Links(senders[order], receivers[order], weights[order], awake, are_mutual)
 
     def _weights(self, a: Ints, b: Ints) -> Floats:
-        """Return the weight of each link from a to b; the rules of fixed graphs hold for the round's degrees.
+        """Return the mixing weight of each link from `a` to `b`, computed from the degrees in this round.
 
-        In a directed graph, or with uniform weights, a receiver takes the mean of itself and all that it
-        hears. With push-sum a sender splits what it has equally between itself and its receivers instead.
+        In a directed graph, or with uniform weights, a receiver averages its own and all received models.
+        With push-sum, a sender instead splits its mass equally between itself and its receivers.
         """
         experiment = self._experiment
         sent, heard = (np.bincount(ends, minlength=experiment.devices) for ends in (a, b))

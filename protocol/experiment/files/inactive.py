@@ -206,7 +206,7 @@ def is_default(key: str, value: object) -> bool:
 
 
 def is_equal(written: object, validated: object) -> bool:
-    """Return whether a value of a file equals one of an experiment, which has tuples in place of lists."""
+    """Return whether a value read from TOML equals a validated value, treating lists as tuples."""
     return written == validated or (isinstance(written, list) and tuple(written) == validated)
 
 
@@ -225,7 +225,7 @@ def nested(settings: Settings) -> dict[str, object]:
 
 
 def unvalidated(experiment: Experiment, values: Settings) -> Experiment:
-    """Return an experiment with other values, which must have been validated, or be constants of Hearsay."""
+    """Return a copy of the experiment with `values` applied. They are not validated, so must be valid."""
     changed = _updated(experiment, nested(values))
     changed.model_post_init(None)
     return changed

@@ -23,7 +23,7 @@ _LINK_QUALITIES = {"snr_db": (), "snr_file": (), "packet_loss": ("ber",), "ber":
 
 
 class Merged(NamedTuple):
-    """The settings of a request, and what its names stand for."""
+    """The settings combined from all sources, with the named method and radio profile expanded."""
 
     stack: Stack
     method_note: str
@@ -31,7 +31,10 @@ class Merged(NamedTuple):
 
 
 def merge(request: Request, *, for_script: bool = False) -> Merged:
-    """Merge the layers of a request; raises BadInput. for_script: whether the devices are scripts."""
+    """Combine the settings from all sources, such as the file and the command line; raises BadInput.
+
+    `for_script` says that each device runs the user's own training script.
+    """
     folder, in_file = request.document.parent, request.layers[0]
     stack = Stack(dict(in_file))
     upper = [item for layer in request.layers[1:] for item in layer.items()]
@@ -68,12 +71,12 @@ def merge(request: Request, *, for_script: bool = False) -> Merged:
 
 
 def _start(setting: Setting, folder: Path) -> Path:
-    """Return the folder in which the file names of a setting start."""
+    """Return the base folder for a setting's relative paths: the working directory for an override."""
     return Path() if setting.rank >= Rank.OVERRIDE else folder
 
 
 def _gather_options_(stack: Stack, lowest: Rank, folder: Path) -> None:
-    """Move the options of custom components below `options`, in the layers from some rank upwards."""
+    """Move the options of custom components to `SECTION.options`, if their priority is `lowest` or more."""
     components = components_in(stack.values)
     for section in components:
         if table := stack.settings.pop(f"{section}.options", None):
@@ -100,7 +103,7 @@ def _gather_options_(stack: Stack, lowest: Rank, folder: Path) -> None:
 
 
 def _drop_options_(stack: Stack, before: Mapping[str, Mapping[str, object]], folder: Path) -> None:
-    """Drop the options of replaced components, except those that another one of their section takes."""
+    """Remove the options of overridden custom components, unless a remaining component accepts them."""
     values = stack.values
     now = components_in(values)
     for section, own in before.items():
@@ -117,7 +120,7 @@ def _drop_options_(stack: Stack, before: Mapping[str, Mapping[str, object]], fol
 
 
 def _drop_former_quality_(stack: Stack) -> None:
-    """Drop the source of link qualities if a higher layer gives another, which then implies its own."""
+    """Remove link-quality settings (SNR, loss rate) that conflict with one of higher priority."""
     for name, rivals in _LINK_QUALITIES.items():
         key, values = f"radio.{name}", stack.values
         if values.get(key, "") == "" or (rank := stack.settings[key].rank) <= Rank.FILE:
@@ -129,7 +132,7 @@ def _drop_former_quality_(stack: Stack) -> None:
 
 
 def _check_script_(stack: Stack, source: str, *, for_script: bool) -> None:
-    """Mark the devices as scripts if they are; raises BadInput for settings that a script cannot honour."""
+    """Record that devices run a user's script, if `for_script`; raises BadInput for unsupported settings."""
     if for_script and stack.is_below(LOOP, Rank.FILE):
         stack.settings[LOOP] = Setting(SCRIPT, Origin(Rank.FILE, "the devices are scripts"))
     loop = stack.values.get(LOOP)

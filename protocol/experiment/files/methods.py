@@ -95,10 +95,11 @@ BEST = "two_bits"
 
 
 def expand_method_(stack: Stack, in_file: Setting | None, source: str) -> str:
-    """Replace the name of a method by its settings, and return a line that lists them; raises BadInput.
+    """Replace `method = NAME` with the method's settings, and return a note listing them; raises BadInput.
 
-    A name gives way to the other keys of its own layer. It replaces the method of lower layers, also if that
-    is spelled out, so that a name means the same in every sweep.
+    A layer is one source of settings, such as the file or the command line. Explicit settings in the same
+    layer take precedence over the method's. A method from a lower layer is replaced, even if it is written as
+    individual settings, so that a name means the same in every sweep.
 
     Args:
         stack: The merged layers.

@@ -17,7 +17,7 @@ NAMES = (METHOD, PROFILE)
 
 
 class StoredOrigin(BaseModel):
-    """The origin of one setting in a run folder, whose `experiment.toml` has the values."""
+    """An entry of a run's `origins.json`, which says where the value of one setting came from."""
 
     origin: str
     name: str = ""
@@ -60,7 +60,7 @@ def _origin(origins: Origins, key: str, written: str, lines: dict[str, int]) -> 
 
 
 def _name(origins: Origins, key: str) -> str:
-    """Return the name of the method or the profile, without the folder of a file: pages are passed on."""
+    """Return the name of the method or radio profile. Folders are omitted, since reports get shared."""
     return PurePath(str(origins.settings[key].value)).name
 
 
@@ -74,5 +74,5 @@ def dump_origins(experiment: Experiment) -> str:
 
 
 def read_origins(folder: Path) -> dict[str, StoredOrigin]:
-    """Return the origins that a run has stored, by setting; none before release 0.12. Raises BadInput."""
+    """Return where each setting of a stored run came from; empty if not recorded. Raises BadInput."""
     return read_stored(folder / ORIGINS, _STORED.validate_json, "delete it") or {}

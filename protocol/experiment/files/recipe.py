@@ -33,7 +33,7 @@ def entries(settings: Settings) -> list[str | int | float | bool]:
 
 
 def chosen_in(stack: Stack) -> dict[str, object]:
-    """Return the values that the file's recipe or a rule has chosen, by key."""
+    """Return the settings chosen automatically, by `hearsay init` or as defaults that depend on others."""
     settings = stack.names | stack.settings
     return {
         key: one.value
@@ -43,10 +43,10 @@ def chosen_in(stack: Stack) -> dict[str, object]:
 
 
 def give_way(draft: Draft, listed: Sequence[str]) -> Draft:
-    """Return the draft without the parts of its recipe that the user's settings rule out.
+    """Return the draft without the automatic choices (the recipe) that conflict with the user's settings.
 
-    Each conflict names its settings, and the least important chosen one among them gives way. A part does so
-    at most once, and is never restored. Conflicts between the user's own settings remain.
+    In each conflict, the least important automatic choice is replaced. A choice is replaced at most once and
+    is never restored. Conflicts between the user's own settings remain.
 
     Args:
         draft: The settings with the whole recipe.
@@ -69,7 +69,7 @@ def give_way(draft: Draft, listed: Sequence[str]) -> Draft:
 
 
 def _blamed(draft: Draft, conflicts: Iterable[Collection[str]], displaced: set[str]) -> set[str]:
-    """Return the least important key of each conflict among those that can still give way."""
+    """Return, for each conflict, the least important automatically chosen key that is not yet replaced."""
     stack = draft.effective
     yielding = {*chosen_in(draft.stack), *(key for key in FALLBACKS if stack.is_below(key, Rank.RULE))}
     named = ({*map(stack.root, keys)} & yielding - displaced for keys in conflicts)
@@ -77,12 +77,12 @@ def _blamed(draft: Draft, conflicts: Iterable[Collection[str]], displaced: set[s
 
 
 def _order(key: str) -> tuple[int, int, str]:
-    """Sort whole parts first, then single settings, and then defaults."""
+    """Return the sort key for replacing automatic choices: groups, then single settings, then defaults."""
     return (0, list(PARTS).index(key), "") if key in PARTS else (1, key in FALLBACKS, key)
 
 
 def _without(whole: Stack, displaced: set[str], usual: Settings) -> Stack:
-    """Return the settings with substitutes in place of some parts of the recipe."""
+    """Return the settings with the automatic choices in `displaced` removed or replaced by substitutes."""
     stack = replace(whole, settings=dict(whole.settings), names=dict(whole.names))
     for key in sorted(displaced, key=_order):
         part = PARTS.get(key, RecipePart())
@@ -107,7 +107,7 @@ def _without(whole: Stack, displaced: set[str], usual: Settings) -> Stack:
 
 
 def recipe_note(offered: Settings, fitted: Settings, experiment: Experiment, usual: Settings) -> str:
-    """Return a line on what a file's recipe has given up, or else on what rules have chosen; may be empty.
+    """Return a note on the automatic choices (the recipe) that were replaced, or else added; may be empty.
 
     Args:
         offered: The values of the file's recipe that the user has not replaced.

@@ -88,7 +88,10 @@ def _simulated_time(settings: Settings) -> Table:
 
 
 def _after_real_time(settings: Settings) -> tuple[str, ...]:
-    """Return the ideal radio, since simulated costs should include transmissions; secure sums need it."""
+    """Return the further automatic choices to undo when the clock changes from real to simulated time.
+
+    The ideal radio is undone so that transmissions have a cost, unless secure aggregation needs that radio.
+    """
     return () if settings["aggregation.secure"] else ("radio.kind",)
 
 

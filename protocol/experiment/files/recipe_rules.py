@@ -248,13 +248,13 @@ RULES = (
 
 
 def choose(choices: Choices, rules: Sequence[Rule], of_stages: Mapping[str, Setting]) -> dict[str, Setting]:
-    """Return the values that suit the settings of the user, by key.
+    """Apply the rules for defaults that depend on other settings, and return the chosen values by key.
 
     Args:
-        choices: The experiment with only the user's settings, which may conflict until these are added.
+        choices: The experiment with only the user's settings, which may conflict until defaults are added.
         rules: The rules that apply.
-        of_stages: The choices for the settings that all stages of the file share. A stage keeps their model
-            and their split, or it could not load its first model, or would test on rows that this has seen.
+        of_stages: The defaults chosen for the settings that all stages share. Each stage keeps that model
+            and test split, so that it can load the previous stage's model and tests on unseen rows.
     """
     for lead, other in (("model.kind", "model.hidden"), ("data.test_by", "data.min_groups")):
         if lead in of_stages and choices.is_unwritten(lead):

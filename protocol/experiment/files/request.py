@@ -26,7 +26,10 @@ FIRST_WITH_LAYERS = Release(0, 12)
 
 
 class Request(NamedTuple):
-    """The layers of one run, from the lowest to the highest."""
+    """The settings requested for one run, as layers in order of increasing priority.
+
+    A layer is one source of settings, such as the file, a variant or the command line.
+    """
 
     document: Document
     layers: list[Layer]
@@ -42,7 +45,7 @@ class Request(NamedTuple):
     def read(
         cls, document: Document, overrides: Sequence[str], swept: Sequence[str] = (), source: str = ""
     ) -> "Request":
-        """Return the layers of a file with `KEY=VALUE` overrides and swept values; raises BadInput."""
+        """Group a file's settings, `KEY=VALUE` overrides and sweep values by source; raises BadInput."""
         stage, overrides = stages.split_stage(overrides)
         variant = variants.chosen_variant(document, [*overrides, *swept])
         source = source or (f"{document} with --set" if overrides or swept else str(document))
@@ -75,7 +78,7 @@ class Request(NamedTuple):
 
     @property
     def recipe(self) -> dict[str, object]:
-        """The settings that still have the value which the recipe lists."""
+        """The settings that were chosen automatically for the file and that the user has not edited."""
         return {key: one.value for key, one in self.layers[0].items() if one.rank is Rank.RECIPE}
 
     def without_stage(self) -> "Request":
@@ -87,7 +90,7 @@ class Request(NamedTuple):
 
 
 def stage_names(document: Document, overrides: Sequence[str]) -> list[str]:
-    """Return the stages that overrides run; none if there are none, or if the overrides choose one."""
+    """Return the names of the stages to run in turn; empty without stages, or if an override selects one."""
     if stages.split_stage(overrides)[0]:
         return []
     variant = variants.chosen_variant(document, overrides)
@@ -95,7 +98,7 @@ def stage_names(document: Document, overrides: Sequence[str]) -> list[str]:
 
 
 def _fine_tuning(document: Document, overrides: Sequence[str]) -> Mapping[str, object]:
-    """Return the settings of the stage that the chosen method adds; empty if it adds none."""
+    """Return the settings of the fine-tuning stage that the selected method appends; empty if it has none."""
     variant = variants.chosen_variant(document, overrides)
     named = dict(parse_override(one) for one in overrides if key_of(one) == METHOD)
     name = {**document.table, **(variant.settings if variant else {}), **named}.get(METHOD)
@@ -130,7 +133,7 @@ def _variant_origin(variant: variants.Variant) -> Origin:
 def _file_layer(
     document: Document, written: Mapping[str, object], listed: Sequence[str], source: str
 ) -> Layer:
-    """Return the settings of the file. Those of its recipe, and spelled-out defaults, have lower ranks."""
+    """Return the file's settings. Automatic choices and stored defaults get a lower priority than others."""
     layer = _layer(written.items(), Origin(Rank.FILE, "", ""))
     if document.is_spelled_out:
         usual, stored = defaults(document.release), Origin(Rank.STORED, "stored default", "")

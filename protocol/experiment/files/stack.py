@@ -19,7 +19,7 @@ PROTECTED = (*_OF_EXCHANGE, "attack", "privacy", "budget")
 
 
 class Drop(NamedTuple):
-    """A setting of the user that others have removed, or have left without effect."""
+    """A user's setting that was discarded because other settings replaced it or made it ineffective."""
 
     setting: Setting
     causes: Mapping[str, object]
@@ -28,7 +28,10 @@ class Drop(NamedTuple):
 
 @dataclass
 class Stack:
-    """The value of each key in the highest layer that sets it."""
+    """The settings merged from several layers (sources, such as the file or the command line).
+
+    Each key has the value from the layer with the highest priority that sets it.
+    """
 
     settings: dict[str, Setting] = field(default_factory=dict)
     names: dict[str, Setting] = field(default_factory=dict)
@@ -76,12 +79,12 @@ class Stack:
         return whole
 
     def is_below(self, key: str, rank: Rank) -> bool:
-        """Return whether no layer of this rank or a higher one sets a key, or its whole section."""
+        """Return whether `key` is unset or has a priority below `rank`. Replacing its section sets a key."""
         is_replaced = any(its >= rank and names_key([one], key) for one, its in self.sections.items())
         return not is_replaced and (key not in self.settings or self.settings[key].rank < rank)
 
     def drop(self, key: str, causes: Mapping[str, object]) -> None:
-        """Remove a setting because of others, and remember it if it was a choice of the user."""
+        """Remove `key` because of the settings in `causes`, and record the removal if the user chose it."""
         setting = self.settings.pop(key, None) or self.names.pop(key)
         is_chosen = setting.is_written and not is_equal(setting.value, defaults().get(key))
         if setting.origin.by == METHOD and setting.rank is Rank.FILE:
@@ -90,7 +93,10 @@ class Stack:
             self.dropped[key] = Drop(setting, causes)
 
     def overruling(self, setting: Setting, keys: Iterable[str]) -> dict[str, object]:
-        """Return those of some settings that outrank another one, each as the user has written it."""
+        """Return the settings among `keys` with a higher priority than both `setting` and the file.
+
+        An implied setting is reported as the one that the user wrote, such as `method`.
+        """
         found = {}
         for key in keys:
             if key in self.settings and self.settings[key].rank > max(setting.rank, Rank.FILE):
@@ -99,7 +105,7 @@ class Stack:
         return found
 
     def root(self, key: str) -> str:
-        """Return the key that stands for a setting or implies it, directly or not; else the key itself."""
+        """Return the setting that ultimately implied `key`, such as `method`, or `key` if none did."""
         by = self.settings[key].origin.by if key in self.settings else ""
         return self.root(by) if by else key
 
@@ -111,7 +117,7 @@ class Stack:
         return "; ".join(f"{cause} drops {', '.join(keys)}" for cause, keys in by_cause.items())
 
     def refused_drops(self) -> Iterator[str]:
-        """Yield an error message for each protected setting that an unrelated one has dropped."""
+        """Yield an error for each important setting, such as privacy, that an unrelated setting dropped."""
         for key, (setting, causes) in self.dropped.items():
             if not is_protected(key, causes):
                 continue
@@ -128,15 +134,15 @@ class Stack:
 
 
 def rank_of_values(name: Setting) -> Rank:
-    """Return the rank of the values for which a method or a profile stands.
+    """Return the priority of the settings that a named method or radio profile expands to.
 
-    Variants, overrides and axes combine in a sweep, so a name in one of them leaves the keys of all alone.
+    Variants, overrides and sweep values can be combined, so a name in any of them ranks below all three.
     """
     return Rank.NAME if name.rank in (Rank.VARIANT, Rank.OVERRIDE, Rank.SWEPT) else name.rank
 
 
 def is_protected(key: str, causes: Mapping[str, object]) -> bool:
-    """Return whether it would be a silent change of the experiment if these settings dropped a key."""
+    """Return whether `key` affects results too much to be dropped as a side effect of setting `causes`."""
     values = dict(dotted_items(causes))
     if key in _OF_EXCHANGE and (values.get("aggregation.kind") == "none" or values.get(METHOD) == "local"):
         return False

@@ -54,7 +54,7 @@ def earlier_stages(point: Path) -> dict[str, Path]:
 
 
 def record_earlier_stages(run: Path, folders: Mapping[str, Path]) -> None:
-    """Name the folders of the stages before a run in its folder, if there are any; raises OSError."""
+    """Record in a run's folder where the runs of its preceding stages are, if any; raises OSError."""
     if folders:
         with atomic_file(run / EARLIER) as draft:
             relative = {name: relpath(folder, run.resolve()) for name, folder in folders.items()}

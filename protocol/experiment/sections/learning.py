@@ -632,9 +632,9 @@ class Training(Section):
         return min(self.local_steps) if isinstance(self.local_steps, tuple) else self.nominal_local_steps
 
     def steps_per_round(self, num_samples: int, device: int | None = None) -> int:
-        """Return the local steps per round of a device with so many samples; 1 if it chooses them.
+        """Return the local steps per round of a device with `num_samples` samples; 1 if they are adaptive.
 
-        Without a device, a list of local steps counts with its largest number.
+        If `local_steps` is a list and `device` is None, the largest entry is used.
         """
         if isinstance(self.local_steps, tuple) and device is not None and not self.local_epochs:
             return self.local_steps[device]
@@ -646,5 +646,5 @@ class Training(Section):
         return -(-num_samples // self.batch_size)
 
     def epochs_per_round(self, num_samples: int) -> float:
-        """Return the passes over so many samples that a round with `local_epochs` makes."""
+        """Return the number of epochs over `num_samples` samples in one round, if `local_epochs` is set."""
         return self.steps_per_round(num_samples) / max(self.steps_per_epoch(num_samples), 1)

@@ -46,7 +46,7 @@ def atomic_file(file: Path, *, flushed: bool = False) -> Iterator[Path]:
 
 
 def set_aside(path: Path, home: Path) -> Path:
-    """Move a file or folder to the first `home/.replaced/N/` that has none of its name; return its path."""
+    """Move a file or folder to the backup `home/.replaced/N/`, with the first free N; return the new path."""
     places = (home / REPLACED / str(number) / path.name for number in count(1))
     place = next(one for one in places if not one.exists(follow_symlinks=False))
     place.parent.mkdir(parents=True, exist_ok=True)
@@ -77,7 +77,7 @@ def list_folder(folder: Path) -> list[Path]:
 
 
 def visible_folders(folder: Path) -> list[Path]:
-    """Return the folders in a folder that are neither hidden nor empty; raises as `list_folder` for each."""
+    """Return the subfolders that are neither hidden nor empty; raises BadInput if one is unreadable."""
     return [one for one in list_folder(folder) if not one.name.startswith(".") and list_folder(one)]
 
 

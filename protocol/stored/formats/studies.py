@@ -16,7 +16,7 @@ _RUNS = ("", "*/", "points/*/", "tuning/*/", "tuning/points/*/")
 
 
 def begun_by(folder: Path, newest: Release) -> Release:
-    """Return the oldest release that wrote in a folder, whose format is that of `newest`; raises BadInput."""
+    """Return the oldest Hearsay release that wrote to a folder, at most `newest`; raises BadInput."""
     remedy = f"expected a release, such as {RELEASE}"
     if recorded := read_stored(folder / BEGUN_BY, lambda text: parse_release(text.decode()), remedy):
         return recorded
@@ -36,7 +36,7 @@ def tuned_on(study: Path) -> str | None:
 
 
 def _runs(folder: Path, places: tuple[str, ...]) -> Iterator[tuple[Object, Release | None]]:
-    """Yield the settings of runs, each with the release that its file names; damaged ones are repeated."""
+    """Yield each stored run's settings and the release that wrote them. Unreadable files are skipped."""
     for file in (file for place in places for file in folder.glob(f"{place}experiment.toml")):
         with suppress(OSError, ValueError, RecursionError):
             text = file.read_text(encoding="utf-8")

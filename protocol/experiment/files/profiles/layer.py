@@ -26,7 +26,7 @@ _RATE = ("radio.modulation", "radio.rate", "radio.spectral_efficiency")
 
 
 class Expanded(NamedTuple):
-    """A profile whose settings have been laid under those of a request."""
+    """A radio profile (a named preset of radio settings) after it has been applied to an experiment."""
 
     name: Setting
     profile: Profile
@@ -48,7 +48,7 @@ class Expanded(NamedTuple):
                 )
 
     def require_digital(self, experiment: Experiment, source: str) -> None:
-        """Raise BadInput if the radio is analog, unless the profile has only the assumptions of papers."""
+        """Raise BadInput if the profile describes a real digital radio but the experiment's is analog."""
         if experiment.radio.kind == "analog" and not self.profile.is_idealised:
             raise BadInput(
                 f"{source}: {KEY} = {self.name.value}: is a digital radio, but radio.kind = analog; keep one"
@@ -56,7 +56,7 @@ class Expanded(NamedTuple):
 
 
 def take_name_(stack: Stack, folder: Path) -> Setting | None:
-    """Remove the name of the profile from the settings and return it, unless it is a component's option."""
+    """Pop and return the setting `radio.profile`; None if it is unset or a custom component's option."""
     if KEY not in stack.settings:
         return None
     parts = named_parts(components_in(stack.values).get("radio", {})).values()
@@ -68,9 +68,9 @@ def take_name_(stack: Stack, folder: Path) -> Setting | None:
 def expand_profile_(
     stack: Stack, name: Setting, document: Document, source: str, *, is_new: bool
 ) -> Expanded:
-    """Add the settings of a profile for the keys that the request leaves open; raises BadInput.
+    """Fill in the settings that the user has not set from a radio profile (a preset); raises BadInput.
 
-    is_new: a higher layer has chosen the profile in place of the file's radio, whose description gives way.
+    `is_new` says that the profile overrides the file's radio, whose settings are then dropped.
     """
     stack.names[KEY] = name
     rank, written = rank_of_values(name), stack.values
