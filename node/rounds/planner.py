@@ -33,7 +33,7 @@ class LocalWork(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class PlanTerms:
-    """The settings by which one device plans its rounds."""
+    """The settings from which a device plans its number of local steps in each round."""
 
     num_rounds: int
     create_rule: Callable[..., StepRule]
@@ -254,7 +254,7 @@ class Planner:
         return not short
 
     def exchange_reserve(self, exchange_max_energy_j: float) -> Budget:
-        """Return the energy and the time that suffice for an exchange, even if its slots begin late."""
+        """Return the energy and time to reserve for a model exchange, allowing for late radio slots."""
         return self._rule.reserve(2, exchange_max_energy_j)
 
     def _expect_waiting(self, air_s: float) -> None:

@@ -7,7 +7,10 @@ from protocol.wire.messages.from_coordinator import Resume
 
 
 def resume_rounds(averager: Averager, start: Resume) -> int:
-    """Take over the clock, and the model of a neighbour if that is needed; return the next round."""
+    """Prepare an interrupted device to continue training, and return the number of its next round.
+
+    The device catches up with the simulated clock. A device that rejoins also receives a neighbour's model.
+    """
     membership, model = averager.membership, averager.model
     meter, sources = averager.radio.meter, averager.radio.sources
     round_, faults_from, recorded_j = start.rounds, start.faults_from, meter.spent_j

@@ -185,7 +185,10 @@ class ScriptModel(FlatModel):
         return self._saved_names.keys()
 
     def _saved_tensors(self) -> dict[str, torch.Tensor]:
-        """Add what adapters need, or constant buffers if no frozen weight prevents strict loading."""
+        """Return the tensors to save, including the frozen ones that are needed to load the file.
+
+        These are the constant buffers or, if a weight is frozen or sparse, only what PEFT adapters need.
+        """
         constants = self.frozen.tensors()
         if any(
             isinstance(one, torch.nn.Parameter) or one.layout != torch.strided for one in constants.values()
@@ -205,7 +208,7 @@ class ScriptModel(FlatModel):
         self._final = dict(zip(tensors, snapshot(list(tensors.values())), strict=True))
 
     def save_instead(self, x: torch.Tensor) -> None:
-        """Let `state` return another vector, shape (num_values,), in place of the shared tensors."""
+        """Make `state` return the flat vector `x`, shape (num_values,), instead of the live parameters."""
         parts = self.named_parts(x)
         self._final = {name: parts.get(name, one).to(one) for name, one in self._saved_tensors().items()}
 

@@ -105,7 +105,7 @@ class ShardRecord:
         self.take_position(position)
 
     def take_position(self, position: Position) -> None:
-        """Note the position of the script in its run, also for the workers of its data loaders."""
+        """Record which device of the run this script is, and pass that on to DataLoader workers."""
         self.joined = position
         restore_in_children(_inherit_position, position)
 

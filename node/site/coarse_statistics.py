@@ -22,7 +22,10 @@ type Floats = npt.NDArray[np.float64]
 
 
 def with_coarse_statistics(summary: DataSummary, data: DeviceData, min_count: int) -> DataSummary:
-    """Return the summary with the rule applied to its columns, labels, integer samples and pixels."""
+    """Return a site's data summary with statistics coarsened so that they hide individual rows.
+
+    Extreme rows are clamped, and the means, standard deviations and pixel ranges are then rounded.
+    """
     columns = tuple(_columns(summary, data, min_count))
     changes: dict[str, object] = {"min_rows": _min_rows(min_count), "columns": columns}
     if summary.label_moments or summary.labels.offsets:
@@ -44,17 +47,22 @@ def with_coarse_statistics(summary: DataSummary, data: DeviceData, min_count: in
 
 
 def coarse_moments(x: Floats, min_count: int) -> Moments:
-    """Return the mean and the variance that may leave a site, or WITHHELD; x has one number for each row."""
+    """Return the mean and variance of `x` (one value per row), clamped and rounded for privacy.
+
+    The result is `WITHHELD` if too few rows would determine these statistics.
+    """
     return _clamped_and_rounded(x, _bounds(x, x, min_count))
 
 
 def _min_rows(min_count: int) -> int:
-    """Return the fewest rows of which `min_count` remain unclamped. Fewer would decide the result alone."""
+    """Return how many rows a site needs for `min_count` rows to remain after clamping both extremes."""
     return min_count + 2 * (min_count - 1)
 
 
 def _bounds(lows: Floats, highs: Floats, min_count: int) -> tuple[float, float] | None:
-    """Return the values of rank `min_count` from each end; None if nothing may leave.
+    """Return the `min_count`-th smallest and largest values, as bounds for clamping outliers.
+
+    The result is None if too few rows would determine the statistics, which must then be withheld.
 
     Args:
         lows: The smallest number of each row.
@@ -71,7 +79,10 @@ def _bounds(lows: Floats, highs: Floats, min_count: int) -> tuple[float, float] 
 
 
 def _clamped_and_rounded(x: Floats, bounds: tuple[float, float] | None) -> Moments:
-    """Round the deviation of clamped numbers to a power of two, and their mean to a multiple of its half."""
+    """Return the rounded mean and variance of `x` clamped to `bounds`, or `WITHHELD` without bounds.
+
+    The standard deviation is rounded to a power of two, and the mean to a multiple of half that power.
+    """
     if bounds is None:
         return WITHHELD
     x = x.clip(*bounds)
@@ -88,7 +99,7 @@ def _clamped_and_rounded(x: Floats, bounds: tuple[float, float] | None) -> Momen
 
 
 def _of_rows(moments: Moments, num_rows: int) -> Moments:
-    """Turn a variance into a sum of squares."""
+    """Convert the variance in `moments` to the sum of squared deviations over `num_rows` rows."""
     return moments.model_copy(update={"squares": num_rows * moments.squares})
 
 
@@ -114,7 +125,7 @@ def _columns(summary: DataSummary, data: DeviceData, min_count: int) -> Iterator
 
 
 def _pixels(counts: PixelCounts, data: DeviceData, min_count: int) -> PixelCounts:
-    """Return the pixel ranges that may leave a site.
+    """Return the pixel statistics with value ranges coarsened so that they reveal no single image.
 
     The clamped range of images with over 8 bits is widened to a standard bit depth, or to round numbers.
     """

@@ -8,7 +8,10 @@ from protocol.host.custom_files import custom_files
 
 
 def shared_text(error: BaseException) -> str:
-    """Return the text of an error if Hearsay has written all of it, and otherwise its type, file and line."""
+    """Return a description of an error that a site can send to other hosts without revealing data.
+
+    A message that may quote data, such as one from user code, is replaced by the error's type, file and line.
+    """
     if isinstance(error, PrivateInput):
         return error.shared
     chain = _chain(error)

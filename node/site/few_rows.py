@@ -92,7 +92,11 @@ def require_enough_rows(summary: DataSummary, min_count: int) -> None:
 
 
 def require_second_site(summary: DataSummary, experiment: Experiment, min_count: int) -> None:
-    """Raise PolicyRefusal if no other site must confirm that the data of a function are common."""
+    """Raise PolicyRefusal if a custom data set counts as public, but the run can start with one site.
+
+    A data function without a `device` parameter should return the same data at every site. Only a second
+    site can confirm that these data are not private.
+    """
     is_common_function = is_custom(experiment.data.kind) and not summary.is_local
     if min_count > 1 and is_common_function and experiment.can_start_with([0]):
         raise default_refusal(
@@ -102,7 +106,7 @@ def require_second_site(summary: DataSummary, experiment: Experiment, min_count:
 
 
 def unfit_scaling(summary: DataSummary, schema: Schema) -> Iterator[str]:
-    """Yield warnings of a site's values that the run clips, since the statistics have left them out."""
+    """Yield warnings if a site's values lie outside the range that the run's normalisation covers."""
     if not schema.max_deviations:
         return
     means = {one.name: one.moments.mean for one in summary.columns if one.num_filled}

@@ -13,7 +13,7 @@ _FIRST_WITH_DEFAULTS = Release(0, 11)
 
 @dataclass(frozen=True)
 class Terms:
-    """The terms of a device. Those that this class has by default protect nothing, as in a simulation."""
+    """The privacy and safety restrictions that a site enforces in a run. The defaults enforce none."""
 
     min_count: int = 1
     """The fewest rows behind a statistic that leaves the site."""
@@ -30,12 +30,12 @@ class Terms:
 
     @classmethod
     def of_policy(cls, policy: SitePolicy | None) -> "Terms":
-        """Return the terms that follow from a policy alone."""
+        """Return only the restrictions that a site's policy implies, without the default protections."""
         return cls(min_count=(policy and policy.min_count) or 1, keeps_samples=policy is not None)
 
     @classmethod
     def of_site(cls, policy: SitePolicy | None, here: Experiment, release: Release) -> "Terms":
-        """Return the terms of a site, which keeps those of the release with which it began a run."""
+        """Return a site's restrictions: its policy plus the defaults of the release that began the run."""
         if release < _FIRST_WITH_DEFAULTS:
             return cls.of_policy(policy)
         # The default does not cover data that all sites have, or a script, whose rows Hearsay does not know.

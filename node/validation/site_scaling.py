@@ -49,7 +49,7 @@ def _of_column(values: torch.Tensor, fill: torch.Tensor) -> tuple[float, float, 
 
 
 def fitted_labels(share: Share, samples: SampleSource, kind: str) -> torch.Tensor:
-    """Return the labels for fitting a baseline. Its score leaves a site, so extreme ones are clipped."""
+    """Return the labels for fitting a baseline, clipped so that its score does not reveal outliers."""
     labels = read_labels(samples, kind)
     if not share.label_range:
         return labels

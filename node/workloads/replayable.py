@@ -24,7 +24,7 @@ REPLAYABLE_MODULES = (
 
 
 def may_replay_steps(experiment: Experiment, module: nn.Module) -> bool:
-    """Return whether a device with this model tries CUDA graphs, if it computes on a GPU."""
+    """Return whether the training steps of this model may be captured and replayed as CUDA graphs."""
     if experiment.privacy.is_on:
         return False
     if any(isinstance(layer, nn.RNNBase) and layer.dropout for layer in module.modules()):

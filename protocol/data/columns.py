@@ -70,7 +70,7 @@ class ColumnCounts(Record):
         return ColumnCounts(name=self.name, kind=self.kind, is_withheld=True)
 
     def without_rare(self, min_rows: int) -> "ColumnCounts":
-        """Return the counts without a category of fewer rows; the same object if they have none."""
+        """Return the counts without categories of fewer than `min_rows` rows, or `self` if none is rare."""
         frequent = tuple((text, size) for text, size in self.categories if size >= min_rows)
         return self if frequent == self.categories else self.model_copy(update={"categories": frequent})
 
@@ -203,7 +203,10 @@ def _without_trend(
 
 
 def with_limits(column: Column, max_deviations: float) -> Column:
-    """Return a standardised column whose feature is clipped at this distance from 0."""
+    """Return a numeric or date column set to clip at `max_deviations` standard deviations from its mean.
+
+    Other columns, and columns that already have limits, are returned unchanged.
+    """
     if column.kind not in ("numbers", "dates") or column.limits:
         return column
     reach = max_deviations * column.deviation

@@ -40,10 +40,10 @@ def needs_float64(mean: float, deviation: float) -> bool:
 
 
 def pooled(parts: Sequence[tuple[int, Moments]]) -> tuple[float, float]:
-    """Return the mean and the standard deviation of all numbers; each part has its size and its moments.
+    """Combine the (count, moments) pairs of several groups into one mean and standard deviation.
 
-    Means are taken relative to the first, so that equal numbers have a deviation of exactly 0.
-    Withheld parts do not count; if there are no others, both results are 0.
+    Means are taken relative to the first group, so that equal numbers have a deviation of exactly 0.
+    Groups whose moments are withheld for privacy are skipped. If no group remains, both results are 0.
     """
     if not (parts := [(size, one) for size, one in parts if not one.is_withheld]):
         return 0, 0

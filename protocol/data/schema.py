@@ -327,7 +327,7 @@ def _class_shares(summaries: Sequence[DataSummary], labels: LabelCode) -> tuple[
 
 
 def _label_scaling(summaries: Sequence[DataSummary]) -> tuple[tuple[tuple[float, float], ...], bool]:
-    """Return the mean and the deviation of each output, and whether one of them stays unscaled."""
+    """Return each label's mean and standard deviation over all sites, and whether any scale is unknown."""
     sites = [[(one.num_train, moments) for moments in one.label_moments] for one in summaries]
     outputs = list(zip(*filter(None, sites), strict=False))
     scaling = tuple((mean, deviation or 1) for mean, deviation in map(pooled, outputs))
@@ -335,12 +335,12 @@ def _label_scaling(summaries: Sequence[DataSummary]) -> tuple[tuple[tuple[float,
 
 
 def _lacks_scale(parts: Sequence[tuple[int, Moments]]) -> bool:
-    """Return whether values that vary have no deviation, because their sites have withheld it."""
+    """Return whether the standard deviation is unknown because sites have withheld it for privacy."""
     return not pooled(parts)[1] and any(moments.is_withheld for _, moments in parts)
 
 
 def _require_large_site(summaries: Sequence[DataSummary], unscaled: Sequence[str]) -> None:
-    """Raise BadInput if values lack a scale because all sites are too small, not because they are rare."""
+    """Raise BadInput if values cannot be normalised because all sites are too small to share statistics."""
     if unscaled and all(one.num_train < one.min_rows for one in summaries):
         raise BadInput(
             f"data: no site has the {min(one.min_rows for one in summaries)} training rows that it needs to "

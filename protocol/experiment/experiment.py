@@ -27,11 +27,11 @@ class Experiment(UncheckedExperiment):
 
     @property
     def origins(self) -> Origins:
-        """Where its values came from; empty unless it was resolved from a file or from Python's settings."""
+        """The source of each setting; empty unless the experiment came from a file or Python settings."""
         return self._origins
 
     def with_origins(self, origins: Origins) -> "Experiment":
-        """Return an equal experiment that knows where its values came from."""
+        """Return a copy of the experiment that records `origins` as the sources of its settings."""
         copy = self.model_copy()
         copy._origins = origins
         return copy

@@ -17,7 +17,7 @@ class MethodInputs(RoundFeature):
     radio: DeviceRadio
 
     def after_training(self, round_: int, learned: LocalUpdate) -> None:
-        """Pass the values of this round."""
+        """Give the custom method this round's radio state, training loss and policy decisions."""
         method, radio, trained = self.method, self.radio, learned.trained
         method.surroundings = radio
         method.loss = nan if trained is None or trained.loss is None else trained.loss

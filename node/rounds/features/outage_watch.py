@@ -58,7 +58,7 @@ class OutageWatch(RoundFeature):
             say(f"device {self.peers.device} exchanges with its neighbours again in round {round_ + 1}")
 
     def before_round(self, round_: int) -> None:
-        """During an outage, wait until a neighbour has reached this round; the wait is part of no round."""
+        """If all neighbours are lost, wait for one to reach this round. The wait is not timed as a round."""
         self._wait_for_neighbours(round_)
         self.watch.skip()
 

@@ -34,11 +34,11 @@ class PlannedFaults(RoundFeature):
     """First round whose faults have not happened yet, in a run that was interrupted."""
 
     def resume(self, resumption: Resumption) -> None:
-        """Note which faults have already happened."""
+        """Record which injected faults preceded the interruption, so that no kill or pause is repeated."""
         self._first_round = resumption.faults_from
 
     def before_round(self, round_: int) -> None:
-        """Carry out the faults that are planned for the start of a round."""
+        """Inject the faults (kill, pause or delay) that are scheduled for this device in this round."""
         due = {
             k: one for k, one in enumerate(self.faults) if one.holds(round_) and self.device in one.devices
         }

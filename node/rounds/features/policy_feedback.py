@@ -18,7 +18,7 @@ from protocol.policy.state import Private
 
 @dataclass
 class PolicyFeedback(RoundFeature):
-    """Measures the loss and the norm of each update, on which a policy may base its next decision."""
+    """Reports the training loss and the update norm to the policy that makes a device's decisions."""
 
     policy: DevicePolicy
     radio: DeviceRadio
@@ -26,11 +26,11 @@ class PolicyFeedback(RoundFeature):
     _untrained: torch.Tensor | None = None
 
     def before_training(self, *, sits_out: bool) -> None:
-        """Keep a copy of the parameters, unless the device will not train."""
+        """Copy the parameters to compute the update norm later, unless the device skips training."""
         self._untrained = None if sits_out else self.model.parameters.detach().clone()
 
     def after_training(self, round_: int, learned: LocalUpdate) -> None:
-        """Charge the extra costs, and keep loss and update norm if there were local steps."""
+        """Charge the extra time and energy that the policy chose, and report the loss and update norm."""
         if (
             choice := self.radio.choice
         ):  # not before the steps, since a script may repeat those after a resume
@@ -44,7 +44,7 @@ class PolicyFeedback(RoundFeature):
             )
 
     def state_dict(self) -> State:
-        """Return the memory of the policy."""
+        """Return the policy's state for a checkpoint."""
         return {"policy": self.policy.state_dict()}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:

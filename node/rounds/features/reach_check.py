@@ -16,7 +16,7 @@ from node.rounds.features.feature import RoundFeature
 
 @dataclass
 class ReachCheck(RoundFeature):
-    """Compares checksums of the model before and after each exchange, until one has had an effect."""
+    """Detects whether communication ever changes this device's model, by comparing checksums."""
 
     sources: SourceLog
     model: FlatModel
@@ -29,12 +29,12 @@ class ReachCheck(RoundFeature):
     _mixed: int = 0
 
     def before_round(self, round_: int) -> None:
-        """With a server, note the model before the local steps."""
+        """If the run has a server, record a checksum of the model before local training."""
         if self.has_server:
             self._unmixed = self._checksum()
 
     def after_training(self, round_: int, learned: LocalUpdate) -> None:
-        """Without a server, note the trained model, which now contains the device's own data."""
+        """If the run has no server, record a checksum of the model after local training."""
         if not self.has_server:
             self._unmixed = self._checksum()
             if learned.has_steps:
@@ -53,7 +53,7 @@ class ReachCheck(RoundFeature):
         self.sources.observe(has_changed=has_bias or self._unmixed not in (self._mixed, self._checksum()))
 
     def state_dict(self) -> State:
-        """Return the result so far."""
+        """Return, for a checkpoint, whether communication has changed the model so far."""
         return {"mixing_has_effect": self.sources.has_effect}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -61,7 +61,7 @@ class ReachCheck(RoundFeature):
         self.sources.has_effect = state.get("mixing_has_effect", False)
 
     def _checksum(self) -> int:
-        """Return a checksum of the model without copying it, or 0 once the result is settled."""
+        """Return a checksum of the model, or 0 if the device is isolated or a change was already found."""
         if self.sources.has_effect or self.is_isolated:
             return 0
         return int(self.model.x.detach().view(torch.int32).sum(dtype=torch.int32))

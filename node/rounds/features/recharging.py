@@ -12,21 +12,21 @@ from protocol.link.budgets.battery import Battery
 
 @dataclass
 class Recharging(RoundFeature):
-    """After each round, takes its costs from the battery, and adds its harvest."""
+    """Updates the battery of an energy-harvesting device after each round."""
 
     battery: Battery
     meter: Meter
 
     def resume(self, resumption: Resumption) -> None:
-        """Estimate the charge after the rounds of which no checkpoint knows."""
+        """Estimate the battery level after the rounds that have passed since the last checkpoint."""
         self.battery.catch_up(resumption.round, resumption.unrecorded_j)
 
     def after_round(self, round_: int) -> None:
-        """Pay for the round, and store its harvest."""
+        """Subtract the energy spent in this round from the battery, and add the harvested energy."""
         self.battery.end_round(round_, self.meter.ledger)
 
     def state_dict(self) -> State:
-        """Return the charge."""
+        """Return the battery's state for a checkpoint."""
         return {"battery": self.battery.state_dict()}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:

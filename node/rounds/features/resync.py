@@ -17,17 +17,18 @@ MAX_INTERVAL_ROUNDS = 64
 
 
 class Resync(RoundFeature):
-    """Takes an exact average once all living devices can see that their models differ, or else warns.
+    """Resynchronises diverged SparseLoCo models with an exact average over all devices, or logs a warning.
 
-    On a simulated radio lost packets cause no average, since it costs as much as a hundred rounds.
+    The average is taken once all live devices can detect the difference. On a simulated radio, packet loss
+    does not trigger an average, since one average costs as much as a hundred rounds.
 
     Args:
-        method: The device's method.
-        peers: Its neighbours.
-        collective: Takes the average.
-        watch: Counts the time of the average as a wait.
+        method: The device's SparseLoCo optimiser.
+        peers: The device's neighbours.
+        collective: Computes the average.
+        watch: Records the duration of the average as waiting time.
         is_allowed: Whether the experiment allows an exact average.
-        advice: The end of the warning that models differ.
+        advice: Text to append to the warning that the models differ.
     """
 
     def __init__(

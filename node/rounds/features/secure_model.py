@@ -8,21 +8,21 @@ from node.rounds.features.feature import Resumption, RoundFeature
 
 @dataclass
 class SecureModel(RoundFeature):
-    """Tells the aggregator whenever the device's model follows from sums alone."""
+    """Tracks the global model under secure aggregation, the only model that may leave the device."""
 
     aggregator: SecureAggregator
     ends_in_common: bool
     """False for a script, which may change its model after the last round."""
 
     def resume(self, resumption: Resumption) -> None:
-        """Accept the model of a donor, or that of a checkpoint between two rounds."""
+        """Treat the model restored from a checkpoint or from another device as the global model."""
         self.aggregator.accept_model()
 
     def after_round(self, round_: int) -> None:
-        """Accept the corrected model, if the round has started from the common one."""
+        """Treat this round's result as the new global model, if the round began from the global model."""
         self.aggregator.finish_round()
 
     def after_last_round(self) -> None:
-        """Accept the final model, which may be that of the best round."""
+        """Treat the final model as the global model, unless a user's script may have changed it."""
         if self.ends_in_common:
             self.aggregator.accept_model()

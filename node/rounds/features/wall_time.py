@@ -17,5 +17,5 @@ class WallTimeCharge(RoundFeature):
     """Returns the processor frequency of a round, or None for full speed."""
 
     def after_training(self, round_: int, learned: LocalUpdate) -> None:
-        """Charge the time since the last exchange."""
+        """Add the wall-clock time since the last model exchange to the device's simulated costs."""
         self.meter.charge_wall_time(self.cpu_hz(round_), is_idle=not learned.has_steps)

@@ -174,7 +174,7 @@ class DeviceData:
         return labels if labels.ndim == 1 else labels.argmax(1)
 
     def _dealt_rows(self, schema: Schema, parts: Sequence[Indices]) -> Owners | None:
-        """Return the test rows with each client's mix of classes; None if the test set stays common."""
+        """Split the test set to match each client's class distribution; return None if it is not split."""
         if not self.experiment.has_own_test_mix or self.summary.is_local or not len(self.rows.train):
             return None
         if (classes := self.classes(schema)) is None:

@@ -50,7 +50,7 @@ def inspect_integers(
 
 
 def probed_values(samples: Reader, rows: Indices) -> list[npt.NDArray[np.float64]]:
-    """Return the numbers of each of some samples, which are read one at a time so that no padding counts."""
+    """Return a flat array of values for each sample in a subset of `rows`, without any padding."""
     return [samples.read(rows[[k]], 0)[0].flatten().double().numpy() for k in probed_rows(len(rows))]
 
 

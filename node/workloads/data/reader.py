@@ -61,7 +61,7 @@ class Reader(ABC):
         return ()
 
     def column_values(self) -> Sequence[Values]:
-        """Return the columns of which `count_columns` has sums."""
+        """Return the values of each column that `count_columns` summarises, if the data set is a table."""
         return ()
 
     def encoded(self, columns: tuple[Column, ...]) -> "Reader":

@@ -63,7 +63,7 @@ def owned_rows(
 
 
 def dealt_rows(train_classes: Labels, parts: Sequence[Indices], test_classes: Labels, seed: int) -> Owners:
-    """Deal the test rows of each class out to the clients, in proportion to their training rows of it.
+    """Split the test rows among the clients, so that each client's classes match its training data.
 
     This is systematic sampling, so each client gets its exact quota rounded up or down. The rows of a class
     on which nobody trains are dealt in proportion to all training rows.

@@ -44,6 +44,6 @@ def joined(blocks: Sequence[Vectors]) -> Vectors:
 
 
 def vector_values(vectors: Mapping[str, Vectors]) -> dict[str, Values]:
-    """Return each feature of the vectors as a column, by its name."""
+    """Split the encoder's output vectors into one numeric column per dimension, keyed `name[index]`."""
     named = {f"{name}[{k}]": column for name, x in vectors.items() for k, column in enumerate(x.T)}
     return {name: Values(name, "numbers", column) for name, column in named.items()}

@@ -48,10 +48,10 @@ def build(
     example: Callable[[], Inputs] | None = None,
     keeps_frozen_statistics: bool = True,
 ) -> FlatModel:
-    """Build a model; with the same seed, all devices start from the same parameters.
+    """Build a model. With the same seed, all devices start from the same parameters.
 
-    example: returns inputs that are no single tensor. Raises BadInput if the model cannot take them.
-    keeps_frozen_statistics: as in `Schema`.
+    `example` returns a batch for models whose input is not a single tensor. Raises BadInput if the model
+    cannot take that input. `keeps_frozen_statistics` keeps the running statistics of eval-mode layers fixed.
     """
     if is_custom(model.kind):
         example = example or (lambda: torch.ones(2, *sample_shape, dtype=sample_dtype))
@@ -146,9 +146,9 @@ def _build_custom(
 
 
 def _layers_called(module: nn.Module, example: Callable[[], Inputs]) -> list[nn.Module]:
-    """Return the layers in the order in which a forward pass applies their matrices.
+    """Return the layers that have weight matrices, in the order in which a forward pass uses them.
 
-    The result is empty if only the task can call the model.
+    The list is empty if the forward pass fails, as when only a custom task knows how to call the model.
     """
     layers = reversed(list(module.modules()))  # a layer comes after its parametrisations, and so owns them
     owners = {one: layer for layer in layers for one in own_tensors(layer) if one.ndim > 1}

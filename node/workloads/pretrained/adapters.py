@@ -22,7 +22,7 @@ WRAPPER = "base_model.model."
 
 
 class Adapter(BaseModel, frozen=True):
-    """The contents of an adapter's files."""
+    """Describes a PEFT adapter for export: its name, its configuration and the names of its tensors."""
 
     name: Annotated[str, Field(pattern=r"^[^./\\]+$")]
     """The name of the adapter. It has no dots or slashes, since it may become the name of a folder."""
@@ -32,7 +32,7 @@ class Adapter(BaseModel, frozen=True):
 
 
 def describe_adapters(network: Any, keys: Collection[str], *, is_wrapped: bool) -> tuple[Adapter, ...]:  # noqa: ANN401
-    """Return the adapters of a network; raises an exception if PEFT computes what it saves.
+    """Describe a network's PEFT adapters; raise an exception if PEFT saves tensors that it derives.
 
     Args:
         network: A model with adapters.
@@ -65,10 +65,10 @@ def config_of(config: Any) -> dict[str, Any]:  # noqa: ANN401
 
 
 def _saves_embeddings(network: Any, base: str | None) -> Any:  # noqa: ANN401
-    """Return PEFT's argument `save_embedding_layers`.
+    """Return the value for PEFT's `save_embedding_layers` argument, without accessing the internet.
 
-    For a model of the hub, its value "auto" would ask the network whether the vocabulary has changed. The
-    cached configuration is compared instead.
+    For a Hugging Face Hub model, "auto" would query the Hub to see whether the vocabulary size has changed.
+    This function compares with the cached configuration instead.
     """
     if not base or Path(base, "config.json").is_file():
         return "auto"
@@ -90,7 +90,10 @@ def guessed_adapter(name: str, config: dict[str, Any], keys: Collection[str]) ->
 
 
 def write_adapters(adapters: Sequence[Adapter], tensors: Mapping[str, torch.Tensor], folder: Path) -> None:
-    """Write the first adapter to a folder, and the others below it; raises BadInput before it writes."""
+    """Save adapters in PEFT's format: the first in `folder`, and each other one in a subfolder.
+
+    Raises BadInput before writing anything if a required tensor is missing.
+    """
     used = {key for one in adapters for key in one.sources.values()}
     if lacking := used - tensors.keys():
         raise BadInput(f"it lacks {min(lacking)}, which its adapter needs")

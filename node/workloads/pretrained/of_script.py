@@ -49,7 +49,7 @@ class Pretrained(BaseModel, frozen=True):
 def describe_pretrained(
     module: nn.Module, saved_names: Mapping[str, Sequence[str]]
 ) -> tuple[dict[str, str], set[str]]:
-    """Describe a module whose trained parameters are all in one such network.
+    """Describe the transformers or PEFT model that holds all trainable parameters of `module`, if any.
 
     Args:
         module: The module of a script.

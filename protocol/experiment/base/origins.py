@@ -9,7 +9,7 @@ from pydantic import BaseModel
 
 
 class Rank(IntEnum):
-    """The layers of a request. A value replaces those of lower layers."""
+    """The precedence of each source of settings, such as the file or the command line. Higher wins."""
 
     FORMER = auto()
     """A default of the earlier release that began the folder."""
@@ -30,7 +30,7 @@ class Rank(IntEnum):
 
 
 class Origin(NamedTuple):
-    """The source of one value."""
+    """The source of a setting's value, such as the experiment file, a variant or an override."""
 
     rank: Rank
     place: str
@@ -42,25 +42,25 @@ class Origin(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """A value as a file or an override gives it, with its source."""
+    """The value of one experiment setting, together with the source of that value."""
 
     value: object
     origin: Origin
 
     @property
     def rank(self) -> Rank:
-        """The layer that it belongs to."""
+        """The precedence of the source that supplied this value."""
         return self.origin.rank
 
     @property
     def is_written(self) -> bool:
-        """Whether the user has written this very value."""
+        """Whether the user wrote this value explicitly, rather than a default or another key implying it."""
         return self.rank >= Rank.FILE and not self.origin.by
 
 
 @dataclass(frozen=True)
 class Origins:
-    """How an experiment was resolved. This changes no result, so all instances compare equal."""
+    """Records the source of each setting of an experiment. All instances compare equal."""
 
     settings: Mapping[str, Setting] = field(default_factory=dict, compare=False)
     """Each setting that is not a plain default, including `method` and `radio.profile`."""
@@ -77,7 +77,7 @@ class Origins:
 
     @property
     def leaves_placement_open(self) -> bool:
-        """Whether the request sets neither `resources.devices_per_process` nor anything of the transport."""
+        """Whether the user has set neither `resources.devices_per_process` nor any `transport` key."""
         # The defaults in a run folder's file count as set. Those of an Experiment object do not.
         keys = [key for key, one in {**self.settings, **self.dropped}.items() if self.text or one.is_written]
         return not any(key == "resources.devices_per_process" or key.startswith("transport.") for key in keys)

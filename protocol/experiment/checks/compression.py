@@ -23,7 +23,7 @@ def has_compressed_tree(experiment: UncheckedExperiment) -> bool:
 
 
 def check_mixing_step(experiment: UncheckedExperiment) -> Iterator[Refusal]:
-    """Yield a refusal if gossip diverges with this step size."""
+    """Yield a validation error if `aggregation.step` is so large that compressed gossip diverges."""
     if not has_compressed_gossip(experiment) or experiment.training.allow_divergence:
         return
     codec = experiment.codec

@@ -84,10 +84,10 @@ def foreign_options(experiment: Experiment) -> dict[str, str]:
 
 
 def option_keys(settings: Settings, keys: Collection[str], folder: Path) -> dict[str, str]:
-    """Return those of some keys that are options of custom components, each with its key below `options`.
+    """Map each of `keys` that is an argument of a user's function to its full key, `SECTION.options.NAME`.
 
-    An option is a key that the section does not have, that only belongs to its built-in parts, or that gives
-    way to a parameter. folder: that of the experiment file.
+    A key is such an argument if its section does not define it, if only built-in components use it, or if
+    the function has a parameter of that name. `folder` is the folder of the experiment file.
     """
     found = {}
     for name, own in components_in(settings).items():
@@ -110,7 +110,7 @@ def option_keys(settings: Settings, keys: Collection[str], folder: Path) -> dict
 
 
 def gather_options[Item](items: Mapping[str, Item], options: Mapping[str, str]) -> dict[str, Item]:
-    """Return settings by key, with the keys that `option_keys` has found in place of the written ones."""
+    """Return `items` with keys renamed according to `options`, the mapping from `option_keys`."""
     return {options.get(key, key): item for key, item in items.items()}
 
 
@@ -120,7 +120,10 @@ def components_in(settings: Settings) -> dict[str, dict[str, object]]:
 
 
 def named_parts(own: Mapping[str, object]) -> dict[str, str]:
-    """Return the components that some settings name: name without the folder of its file -> name."""
+    """Return the user-defined components in some settings, as a map from short name to full name.
+
+    The short name omits the folder and the extension of the component's file.
+    """
     every = [one for value in own.values() for one in (value if isinstance(value, list | tuple) else [value])]
     return {short(str(one)): str(one) for one in every if is_custom(one)}
 

@@ -32,16 +32,17 @@ _DEFAULTS = Experiment()
 
 
 class Draft:
-    """An experiment whose settings may still conflict.
+    """An experiment whose settings have been merged from all sources, but may still conflict.
 
-    A setting implies the one that it needs, if only one value would do: `radio.snr_db` alone implies
-    `radio.snr = "given"`. A setting is dropped if one of a higher layer leaves it without effect.
+    A setting implies another that it needs, if only one value would do: `radio.snr_db` alone implies
+    `radio.snr = "given"`. A setting is dropped if a source of higher precedence, such as the command line,
+    leaves that setting without effect.
     """
 
     def __init__(
         self, stack: Stack, source: str, release: Release, validated: Mapping[str, tuple[Setting, object]]
     ) -> None:
-        """Create a draft; `validated` has the settings that `validate` checked, and their results."""
+        """Create a draft from merged settings. `validated` maps keys to (setting, validated value) pairs."""
         self.stack = stack
         self._source = source
         self._release = release
@@ -60,7 +61,7 @@ class Draft:
 
     @classmethod
     def validate(cls, stack: Stack, source: str, release: Release = RELEASE) -> "Draft":
-        """Check the type and the range of each value; raises BadInput that lists all invalid ones."""
+        """Check each value's type and range, and return a draft. Raises BadInput listing all errors."""
         try:
             checked = Experiment.restore(nested(stack.values))
         except ValidationError as error:
@@ -71,7 +72,7 @@ class Draft:
         return cls(stack, source, release, validated)
 
     def with_stack(self, stack: Stack) -> "Draft":
-        """Return the draft of other settings, whose new values are constants of Hearsay."""
+        """Return a draft of the merged settings in `stack`. New values are trusted and not validated."""
         return Draft(stack, self._source, self._release, self._validated)
 
     @cached_property
@@ -85,18 +86,18 @@ class Draft:
 
     @cached_property
     def experiment(self) -> Experiment:
-        """The experiment with the settings that have an effect."""
+        """The experiment built from the settings that have an effect, not yet checked for conflicts."""
         return unvalidated(
             _DEFAULTS, {key: one for key, one in self.values.items() if key not in self.unused}
         )
 
     @cached_property
     def refusals(self) -> list[Refusal]:
-        """The conflicts between its settings."""
+        """The validation errors caused by conflicts between the draft's settings."""
         return self.experiment.refusals()
 
     def objections(self) -> Iterator[Sequence[str]]:
-        """Yield, for each reason to refuse it, the keys of which one would have to change."""
+        """Yield a list of keys for each error in the draft. To fix the error, one key must change."""
         for key, found in self.unused.items():
             setting = (self.effective.names | self.effective.settings)[key]
             if setting.rank < Rank.FILE:
@@ -111,9 +112,9 @@ class Draft:
         yield from (refusal.keys for refusal in self.refusals)
 
     def finish(self, *, may_drop_all: bool = False) -> Experiment:
-        """Return the experiment; raises BadInput that lists all conflicts and all settings without effect.
+        """Return the experiment, or raise BadInput listing all conflicts and all settings without effect.
 
-        may_drop_all: whether a higher layer may also drop a choice that is about something else.
+        With `may_drop_all`, it is no error if an override drops a protected setting on another topic.
         """
         errors = [refusal.message for refusal in self.refusals]
         errors += sorted(found.text for found in self.unused.values())
@@ -156,7 +157,7 @@ class Draft:
             stack.drop(key, causes)
 
     def _unused_beside(self, invalid: Sequence[str]) -> dict[str, Inactive]:
-        """Return the settings without effect that neither an invalid value nor a recipe may explain."""
+        """Return the settings without effect, unless an invalid value or a preset may be the cause."""
         doubtful = [
             *invalid,
             *(key for key, one in self.effective.settings.items() if one.rank is Rank.RECIPE),
@@ -175,7 +176,10 @@ def _field(key: str) -> str:
 
 
 def _implied(stack: Stack, source: str) -> dict[str, Setting]:
-    """Return the settings that others imply; raises BadInput if two of one layer imply different values."""
+    """Return the settings that other settings imply, such as `radio.snr = "given"` for `radio.snr_db`.
+
+    Raises BadInput if two settings from the same source, such as the file, imply different values.
+    """
     implied: dict[str, Setting] = {}
     values = stack.values
     waiting = [
