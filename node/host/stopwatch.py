@@ -61,7 +61,7 @@ class Stopwatch:
         self._lap = now
 
     def lap_upload(self) -> None:
-        """End a lap in which the device has sent its model to the coordinator for an evaluation."""
+        """Count the time since the last lap, spent sending the model to the coordinator, as evaluation."""
         self.lap_evaluation()
 
     def set_aside(self, stage: Stage, wall_s: float) -> None:
@@ -87,10 +87,10 @@ class Stopwatch:
 
 
 class OwnWorkStopwatch(Stopwatch):
-    """A stopwatch that counts the time in which its thread was ready, but had no core, as the stage `wait`.
+    """A stopwatch that counts the time in which its thread waits for a CPU core as the stage `wait`.
 
-    The other stages then take as long as on a host of the device's own. Unlike CPU time, they still include
-    waiting for a GPU or a disk.
+    The other stages then take as long as if the device had the machine to itself. Unlike CPU time, they still
+    include waiting for a GPU or a disk.
     """
 
     def __init__(self) -> None:
@@ -103,17 +103,17 @@ class OwnWorkStopwatch(Stopwatch):
         super().restart()
 
     def lap(self, stage: Stage) -> None:
-        """Add the time since the last lap to a stage, apart from the time without a core."""
+        """Add the time since the last lap to a stage. Time spent waiting for a core counts as `wait`."""
         self.set_aside("wait", self._take_queued_s())
         super().lap(stage)
 
     def lap_evaluation(self) -> None:
-        """Add the time since the last lap to the evaluations, apart from the time without a core."""
+        """Count the time since the last lap as evaluation. Time spent waiting for a core counts as `wait`."""
         self.set_aside("wait", self._take_queued_s())
         super().lap_evaluation()
 
     def lap_upload(self) -> None:
-        """Count the upload as waiting, since its time depends on the link to the coordinator."""
+        """Count the upload of the model for evaluation as `wait`, since its time depends on the network."""
         self.lap("wait")
 
     def skip(self) -> None:

@@ -30,7 +30,7 @@ MAX_GRAPHS = 8
 
 
 class _Lane:
-    """A CUDA stream, and what the graphs that run on it one after the other can share."""
+    """A CUDA stream with the memory pool and random generator that its CUDA graphs share."""
 
     def __init__(self, gpu: torch.device) -> None:
         self.stream = torch.cuda.Stream(gpu)  # type: ignore[no-untyped-call]
@@ -43,7 +43,10 @@ class _Lane:
 
     @contextmanager
     def selected(self) -> Iterator[None]:
-        """Queue kernels on this stream, after all earlier ones, and with the usual random numbers."""
+        """Make this stream current in this context, ordered after the work on the previous stream.
+
+        Random numbers continue the sequence of the GPU's default generator.
+        """
         default = self._default_generator
         usual = default.graphsafe_get_state()
         self._generator.set_state(default.get_state())
@@ -62,7 +65,7 @@ _lanes_of_devices: dict[torch.device, list[_Lane]] = {}
 
 
 def _next_lane(gpu: torch.device) -> _Lane:
-    """Return the lanes of a GPU in turn."""
+    """Assign one of a GPU's CUDA streams to the next simulated device, in round-robin order."""
     taken = _lanes_of_devices.setdefault(gpu, [])
     taken.append(_Lane(gpu) if len(taken) < STREAMS_PER_WORKER else taken[-STREAMS_PER_WORKER])
     return taken[-1]
@@ -70,7 +73,7 @@ def _next_lane(gpu: torch.device) -> _Lane:
 
 @dataclass(frozen=True)
 class _Graph:
-    """The captured passes for one shape of a batch, with the tensors that they read and write."""
+    """A CUDA graph of the forward and backward pass for one batch shape, with its inputs and outputs."""
 
     cuda_graph: torch.cuda.CUDAGraph
     inputs: list[torch.Tensor]
@@ -79,11 +82,13 @@ class _Graph:
 
 
 class StepGraphs:
-    """Computes the gradients of one device. The first batch of a shape is tried, and the second is captured.
+    """Runs the forward and backward passes of one simulated device as CUDA graphs.
+
+    The first batch of each shape runs eagerly as a trial. The second is captured, and later ones replay it.
 
     Args:
         module: The device's model, on a GPU.
-        is_requested: Whether the user has asked for graphs, so that large steps get them, too.
+        is_requested: Whether the user has asked for graphs. If so, steps of any memory size use them.
         on_queued: Is called when all steps of a round are queued, and before anything waits for them.
     """
 
@@ -103,7 +108,10 @@ class StepGraphs:
 
     @contextmanager
     def queueing(self) -> Iterator[None]:
-        """Enclose the local steps of a round. Afterwards, their results can be used as usual."""
+        """Queue the local training steps in this context on the device's CUDA stream.
+
+        On exit, the caller's stream waits for those steps, so their results are safe to use.
+        """
         if self._has_given_up:
             yield
             return
@@ -124,7 +132,7 @@ class StepGraphs:
         torch.cuda.current_stream().wait_event(end)
 
     def run(self, passes: Passes, batch: Samples) -> torch.Tensor:
-        """Have the effect of `passes(batch)`, and return its result."""
+        """Compute the gradients and return the loss of `passes(batch)`, using a CUDA graph if possible."""
         inputs = leaves(tuple(batch))
         if self._has_given_up or not self._addresses or not all(type(one) is torch.Tensor for one in inputs):
             return passes(batch)
@@ -149,7 +157,7 @@ class StepGraphs:
         return graph.loss.clone()
 
     def _try(self, passes: Passes, batch: Samples) -> torch.Tensor:
-        """Run the passes as usual, and give up graphs if these cannot capture them, or would gain nothing."""
+        """Run a step eagerly, and disable CUDA graphs if it cannot be captured or is too large to benefit."""
         measuring: AbstractContextManager[dict[int, int]] = nullcontext({})
         if not self._is_requested:  # a user's code may use torch.func, which refuses the hooks that measure
             measuring = saved_activations(self._module)
@@ -168,7 +176,7 @@ class StepGraphs:
         return loss
 
     def _capture(self, passes: Passes, batch: Samples) -> _Graph:
-        """Record the passes without running them."""
+        """Capture the forward and backward pass as a CUDA graph, without executing it."""
         if not self._gradients:
             self._gradients = {p: torch.empty_like(p) for p in self._parameters if p.requires_grad}
         fixed = Samples(*map_tensors(torch.clone, tuple(batch)))
@@ -204,7 +212,7 @@ def _capturing(graph: torch.cuda.CUDAGraph, lane: _Lane) -> Iterator[None]:
 
 @contextmanager
 def _waits_for_gpu() -> Iterator[list[warnings.WarningMessage]]:
-    """Yield a list that afterwards has torch's report of each call that has waited for the GPU."""
+    """Yield a list that, on exit, holds a warning for each synchronising CUDA call in this context."""
     waits: list[warnings.WarningMessage] = []
     mode = torch.cuda.get_sync_debug_mode()
     with warnings.catch_warnings(record=True) as caught:

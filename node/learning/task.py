@@ -126,7 +126,10 @@ class Task(ABC):
         return ""
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state for a checkpoint. Without this method, it has the attributes that have changed."""
+        """Return the task's state for a checkpoint.
+
+        If a subclass does not override this method, checkpoints store its changed attributes automatically.
+        """
         return {}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:  # noqa: B027  # optional

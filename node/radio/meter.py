@@ -17,7 +17,7 @@ from protocol.theory.caps import Budget
 
 
 class Meter:
-    """Keeps the simulated time of one device, and charges its work to the ledger of the current round."""
+    """Tracks the simulated time and the energy of one device. Each round's costs go into a `Ledger`."""
 
     def __init__(self, experiment: Experiment, device: int) -> None:
         self.hardware = hardware(experiment, device)
@@ -74,14 +74,14 @@ class Meter:
         return self.spent_before_j + self.ledger.total_j
 
     def begin_round(self, *, is_awake: bool) -> None:
-        """Open the ledger of a new round."""
+        """Start counting the costs of a new round. A device that is not awake idles at its sleep power."""
         self.spent_before_j += self.ledger.total_j
         own = self.hardware if is_awake else replace(self.hardware, idle_power_w=self._sleep_power_w)
         self.ledger = Ledger(own)
 
     @contextmanager
     def reopening(self, ledger: Ledger) -> Iterator[None]:
-        """Charge all costs in this context to the ledger of an earlier round."""
+        """Add the time and energy costs in this context to `ledger`, the record of an earlier round."""
         current, before_j = self.ledger, ledger.total_j
         self.ledger = ledger
         try:
@@ -91,12 +91,12 @@ class Meter:
             self.ledger = current
 
     def catch_up(self, air_s: float, spent_j: float) -> None:
-        """Continue in step with the other devices, after a time in which this one was lost."""
+        """Advance the clock and the energy spent to at least these values when the device rejoins a run."""
         self.air_s, self.spent_before_j = max(self.air_s, air_s), max(self.spent_j, spent_j)
         self.pacer.restart(self.air_s)
 
     def rewind(self, air_s: float, spent_before_j: float | None = None) -> None:
-        """Set the clock, and optionally the energy of earlier rounds, without charging anything."""
+        """Set the simulated clock, and optionally the energy of earlier rounds, without adding costs."""
         self.air_s = air_s
         if spent_before_j is not None:
             self.spent_before_j = spent_before_j
@@ -129,12 +129,12 @@ class Meter:
         return True
 
     def set_aside(self, cycles: float) -> None:
-        """Raise `aside` to the cost of so many processor cycles."""
+        """Reserve time and energy in the budgets for `cycles` CPU cycles, unless more is reserved."""
         self._cycles_aside = max(self._cycles_aside, cycles)
         self.aside = self._cost(self._cycles_aside)
 
     def can_compute(self, cycles: float, reserved: Budget) -> bool:
-        """Return whether budgets and battery pay for some processor cycles, and for further costs."""
+        """Return whether the time and energy budgets and the battery cover `cycles` plus `reserved`."""
         cost, own = self._cost(cycles), self.hardware
         charge_j = self.battery.level_j - self.ledger.total_j if self.battery else inf
         has_energy = cost.energy_j + reserved.energy_j <= min(own.budget_j - self.spent_j, charge_j)
@@ -146,7 +146,7 @@ class Meter:
         return Budget(energy_j=own.compute_j(cycles) + own.idle_power_w * air_s, air_s=air_s)
 
     def record_overlap(self, exchange_air_s: float, num_steps: int) -> None:
-        """Record that so many of the next local steps have run during an exchange of this duration."""
+        """Record that the next `num_steps` local steps overlap with a model exchange of this duration [s]."""
         self.overlap = (exchange_air_s, num_steps)
 
     def charge_extra(self, extra_s: float, extra_j: float) -> None:
@@ -184,9 +184,10 @@ class Meter:
             self.advance_clock(max(end_air_s, self.air_s))
 
     def reserve(self, max_energy_j: float, partners: Collection[int]) -> None:
-        """Set the time from which the device must not send.
+        """Set `until_air_s`, the simulated time by which the device must stop transmitting.
 
-        Until then, its budget pays for waiting for these neighbours, and for one exchange of max_energy_j.
+        Until then, its energy budget covers waiting for `partners` and one exchange that costs
+        `max_energy_j`.
         """
         own = self.ledger.hardware
         spare_j = max(own.budget_j - self.spent_j - max_energy_j, 0.0)
@@ -200,5 +201,5 @@ class Meter:
         return air_s <= self.until_air_s
 
     def forget_missed_transmissions(self) -> None:
-        """Reset `is_out_of_time`, since the transmissions that were left out do not end the device's run."""
+        """Clear `is_out_of_time`, so that transmissions skipped for lack of time do not end the run."""
         self.is_out_of_time = False

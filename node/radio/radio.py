@@ -53,10 +53,10 @@ from protocol.wire.messages.from_coordinator import Start
 
 
 class DeviceRadio:
-    """What the digital and the analog radio have in common.
+    """The simulated radio state of one device, used for both digital and analog transmission.
 
-    Three attributes change during a run, and only through the methods of their owner: `meter`, `counters`,
-    and `links`, which this object replaces.
+    Three attributes change during a run. `meter` (time and energy) and `counters` (link statistics) change
+    only through their own methods. `links` (the current neighbours) is replaced by this object's methods.
     """
 
     def __init__(self, experiment: Experiment, start: Start, layout: Layout, device: int) -> None:
@@ -207,11 +207,11 @@ class DeviceRadio:
 
     @property
     def method_log(self) -> Logged:
-        """What a custom method has logged in this round."""
+        """The values that a user-defined aggregation method has logged in this round."""
         return self.counters.method_log
 
     def follow(self, choice: Choice) -> None:
-        """Adopt what a policy has decided for this device in this round."""
+        """Apply the settings, such as transmit power, that the resource policy has chosen for this round."""
         self.choice = choice
 
     def enter_round(self, round_: int) -> MixingRow:
@@ -243,7 +243,7 @@ class DeviceRadio:
             self.links = self._changing.postponed(self.links, self.meter.air_s)
 
     def use_access(self, access: Access) -> None:
-        """Replace the planned access to the channel, as under a server that polls its clients."""
+        """Replace the medium access schedule, for example when a server polls its clients."""
         self.links = self.links._replace(grid=replace(self.links.grid, access=access))
 
     def drop_links(self, partners: Collection[int]) -> MixingRow:
@@ -269,12 +269,12 @@ class DeviceRadio:
         meter.advance_clock(max(meter.air_s, min(self.links.end_air_s, meter.until_air_s)))
 
     def compute(self, trained: Trained | None, cpu_hz: float | None = None) -> None:
-        """Charge local training to the meter, and report the frequency to which a budget has slowed it."""
+        """Account for the time and energy of local training, and record the CPU frequency that was used."""
         if self.meter.compute(trained, cpu_hz) and self.choice and cpu_hz:
             self.choice = self.choice._replace(cpu_hz=cpu_hz)
 
     def reserve(self, max_energy_j: float) -> None:
-        """Set the time from which this device must not send, given the most that its exchange can cost."""
+        """Set the time by which the device must stop transmitting, given an exchange's maximum energy."""
         self.meter.reserve(max_energy_j, self.links.row.partners)
 
     def end_exchange(self, end_air_s: float) -> None:
@@ -342,11 +342,11 @@ class DeviceRadio:
 
 
 class _Accesses(dict[tuple[Layout, int, int, Modulation], Access]):
-    """The slots that a worker has planned. Each plan looks at all devices, and is the same for all."""
+    """A cache of medium access schedules, which the devices of one worker process share."""
 
 
 def _first_grid(experiment: Experiment, start: Start, layout: Layout) -> SlotTiming:
-    """Return the slots that the coordinator has planned."""
+    """Return the device's initial transmission schedule, from the time slots the coordinator has assigned."""
     planned, key = once(_Accesses), (layout, start.num_slots, start.max_degree, start.slowest)
     if key not in planned:
         planned[key] = plan_access(

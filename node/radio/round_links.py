@@ -45,7 +45,7 @@ class RoundLinks(NamedTuple):
 
 
 class RoundPlan(NamedTuple):
-    """What the slots of a round on a changing graph follow from."""
+    """The inputs from which a round's transmission slots are computed on a time-varying topology."""
 
     round: int
     links: Links
@@ -56,7 +56,7 @@ class RoundPlan(NamedTuple):
 
 
 class ChangingLinks:
-    """Finds the `RoundLinks` of one device on a graph that changes between rounds."""
+    """Computes a device's neighbours and transmission slots for each round of a time-varying topology."""
 
     def __init__(
         self, device: int, upcoming: UpcomingLinks, slots: SlotsOfRounds, channel: RoundChannel | None
@@ -70,7 +70,7 @@ class ChangingLinks:
         """This device's part of the latest links, which later rounds often have, too."""
 
     def enter(self, plan: RoundPlan, air_s: float) -> RoundLinks:
-        """Return the links of a round that begins at a simulated time."""
+        """Return the device's neighbours and slots for a round that begins at the simulated time `air_s`."""
         self._plan = plan
         access, slots, end_air_s, medium, announcing_s = self._slots.of(
             plan.round, plan.links, air_s + plan.delay_s, plan.decided
@@ -93,7 +93,7 @@ class ChangingLinks:
         return found
 
     def postponed(self, links: RoundLinks, air_s: float) -> RoundLinks:
-        """Return the links of the latest round if it begins at another simulated time."""
+        """Return `links` with the current round's slots moved to begin at the simulated time `air_s`."""
         if (plan := self._plan) is None:
             return links
         access, _, end_air_s, *_ = self._slots.of(plan.round, plan.links, air_s + plan.delay_s, plan.decided)

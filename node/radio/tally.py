@@ -30,7 +30,7 @@ class LinkCounters(RunningCounts):
 
 
 class RoundCounters:
-    """What a device counts and logs in one round, for its report."""
+    """The link statistics and logged values that a device collects for its report on one round."""
 
     def __init__(self) -> None:
         self.links = defaultdict[int, LinkCounters](LinkCounters)
@@ -50,7 +50,7 @@ class RoundCounters:
         return self.analog_log.values() if "analog_log" in vars(self) else {}
 
     def add_link(self, device: int) -> None:
-        """Report the link to a neighbour, even if nothing is counted on it."""
+        """Include the link to a neighbour in the round's report, even if the link carries no traffic."""
         self.links[device]
 
     def add_out_of_range(self, num_values: int) -> None:
@@ -58,12 +58,12 @@ class RoundCounters:
         self.values_out_of_range += num_values
 
     def add_sizes(self, sizes: SentSizes | None) -> None:
-        """Count the sizes of a frame that was sent."""
+        """Add the sizes of a transmitted message to the round's totals."""
         self.sent_sizes = SentSizes.sum((self.sent_sizes, sizes))
 
     @contextmanager
     def reopening(self, links: dict[int, LinkCounters]) -> Iterator[None]:
-        """Count all frames in this context on the links of an earlier round."""
+        """Count the traffic in this context in `links`, the per-link counters of an earlier round."""
         current = self.links
         self.links = defaultdict(LinkCounters, links)
         try:

@@ -26,7 +26,7 @@ _OF_EVERY_OPTIMISER = ("state", "param_groups", "defaults")
 
 
 class ComponentState:
-    """Gives checkpoints the attributes that have changed in the custom components of one device."""
+    """Saves and restores the changed attributes of a device's user-defined components for checkpoints."""
 
     def __init__(self, experiment: Experiment, model: FlatModel) -> None:
         self._names = device_parts(experiment)
@@ -43,7 +43,10 @@ class ComponentState:
                 self.track(key, load(key, name))
 
     def track(self, key: str, component: object) -> None:
-        """Compare the attributes of a new component with its present ones from now on, if it is custom."""
+        """Start tracking changes to the attributes of the component that the setting `key` selects.
+
+        Built-in components are skipped. So are those with their own `state_dict`, except for the model.
+        """
         if key not in self._names or (key != MODEL and has_state_dict(component)):
             return
         layers = set(map(id, self._model.module.modules()))
@@ -56,7 +59,10 @@ class ComponentState:
         self._tracked[key] = Attributes(component, is_stored_apart)
 
     def state_dict(self) -> State:
-        """Return the changes of each component that has some, or else the name of what cannot be stored."""
+        """Return the changed attributes of each component, keyed by the component's setting.
+
+        If an attribute cannot be stored, the component's entry is a string that names the attribute.
+        """
         state: State = {}
         for key, attributes in self._tracked.items():
             lacks_hooks = key in (MODEL, "task.kind") and not self._hooks() <= self._first_hooks
@@ -68,9 +74,9 @@ class ComponentState:
         return state
 
     def refusal(self, state: State) -> str:
-        """Return why no run can continue exactly from a state; empty if one can.
+        """Return the reason why a run cannot resume exactly from `state`, or "" if it can.
 
-        A model declares its state itself, so its other attributes may well be results of its last call.
+        Unstorable attributes of the model are tolerated, since they may just be results of its last call.
         """
         for key, saved in state.items():
             if isinstance(saved, str) and key != MODEL:
@@ -81,7 +87,10 @@ class ComponentState:
         return ""
 
     def load_state_dict(self, state: State, *, is_exact: bool = True) -> None:
-        """Continue from a checkpoint; raises BadInput. A loss only warns unless `is_exact`."""
+        """Restore the components' attributes from a checkpoint. Raises BadInput if that is impossible.
+
+        If `is_exact` is False, an attribute that could not be stored only causes a warning.
+        """
         if is_exact and (refusal := self.refusal(state)):
             raise QuotingInput(refusal, "an attribute of a custom component cannot be stored")
         for key in sorted(state.keys() & self._tracked.keys()):

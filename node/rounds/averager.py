@@ -40,7 +40,7 @@ from protocol.wire.notice import Position
 
 @dataclass(kw_only=True)
 class Averager:
-    """Plans each round of a device, exchanges and mixes its parameters, and corrects them."""
+    """Runs a device's rounds, apart from local training: planning, exchange, mixing and drift correction."""
 
     model: FlatModel
     planner: Planner
@@ -134,7 +134,7 @@ class Averager:
         return outcome
 
     def _follow_news(self, round_: int) -> None:
-        """Start the stopwatch of a round, and look for a stop and for new neighbours."""
+        """Restart the round's stopwatch, and check for a stop request and for changes of neighbours."""
         self._is_idle = self.aggregator.is_idle(round_)
         if round_ != self.collective.reducer.position.round:
             self.collective.reducer.move_to(Position(round_))
@@ -145,7 +145,7 @@ class Averager:
                 self.membership.handle_news()
 
     def pass_turn(self) -> None:
-        """Let the other devices of this worker run; their time counts as a wait."""
+        """Let the other devices in this worker process run. The time they take counts as waiting."""
         if not self._is_idle:
             self.watch.set_aside("wait", pass_turn())
 
@@ -177,13 +177,13 @@ class Averager:
         return self.corrector.start
 
     def undo_local_steps_(self) -> None:
-        """Return to the model before the local steps of an unfinished round, if there is a copy of it."""
+        """Restore the model to its state before this round's local training, if a copy was kept."""
         self.model.gather_()
         if (start := self.start) is not None:
             self.model.x.copy_(start)
 
     def hand_out_(self, rounds_done: int, *, is_client: bool) -> bool:
-        """After the last round, give clients their server's model; return whether it has arrived."""
+        """Send the server's model to its clients after the last round. Return whether the model arrived."""
         if is_client and self.peers.leaves and not self.planner.server_has_left:
             return False  # the server goes on, and sends nothing to a client that has announced its end
         self.peers.awaits_leaving = True  # a budget may have made this round the last one
@@ -213,7 +213,7 @@ class Averager:
         return method.bias[: len(self.model.parameters)]  # running statistics have no gradient
 
     def feature[FeatureT: RoundFeature](self, kind: type[FeatureT]) -> FeatureT | None:
-        """Return the feature of a class, or None if the experiment does not use it."""
+        """Return the optional `RoundFeature` of the class `kind`, or None if the experiment has none."""
         return next((one for one in self.features if isinstance(one, kind)), None)
 
     @property

@@ -136,7 +136,7 @@ def create_averager(
         )
 
     def with_features(aggregator: Aggregator) -> tuple[Aggregator, list[RoundFeature]]:
-        """Connect an aggregator, and list the features of the experiment in the order of their calls."""
+        """Connect an aggregator to the device, and return it with the per-round hooks in calling order."""
         method, meter = aggregator.method, radio.meter
         if isinstance(method, CustomMethod):
             components.track("aggregation.method", method.own)
@@ -182,7 +182,7 @@ def create_averager(
 
 
 def plan_terms(experiment: Experiment, device: int, hardware: Hardware) -> PlanTerms:
-    """Return the settings by which a device with this hardware plans its rounds."""
+    """Collect the experiment settings that a device's planner needs to choose its work in each round."""
     training = experiment.training
     shares_deadlines = experiment.has_step_policy or training.is_fitted
     return PlanTerms(

@@ -44,17 +44,18 @@ class Unstorable(Exception):  # the name says what the value is
 
 
 def has_state_dict(component: object) -> bool:
-    """Return whether a component stores its own state; an inherited method misses the user's attributes."""
+    """Return whether a component has a `state_dict` method that is not inherited from Hearsay or PyTorch."""
     method = getattr(type(component), "state_dict", None)
     return method is not None and _package_of(method) not in (*HEARSAY_PACKAGES, "torch")
 
 
 class Attributes:
-    """The attributes of an object, compared with those that it had when this was created.
+    """Tracks changes to an object's attributes, including nested ones, so that checkpoints can store them.
 
     Args:
-        root: The object.
-        is_stored_apart: Says of an object and the name of its attribute whether a checkpoint has it anyway.
+        root: The object to track. Changes are relative to its state when tracking begins.
+        is_stored_apart: Takes an object and an attribute name. Returns True if checkpoints already store
+            that attribute elsewhere.
     """
 
     def __init__(
@@ -71,7 +72,7 @@ class Attributes:
             waiting.extend(self._add(*waiting.popleft()))
 
     def _add(self, one: object, path: str, library_depth: int) -> Iterator[tuple[object, str, int]]:
-        """Note the present state of a part, and yield the arguments for the parts that it holds."""
+        """Record an object's initial state, and yield the arguments of `_add` for each object it contains."""
         if id(one) in self._paths:
             return
         self._objects[path], self._paths[id(one)] = one, path
@@ -93,7 +94,7 @@ class Attributes:
                 yield value, path + (step if is_container(one) else f".{key}"), library_depth
 
     def _is_of_library(self, one: object) -> bool:
-        """Return whether an object is neither the user's, nor a mere holder of values."""
+        """Return whether an object is from a library and is not a container, function or similar holder."""
         if one is self._root or isinstance(one, _HOLDERS) or is_container(one) or is_users_class(type(one)):
             return False
         return isinstance(one, nn.Module) or _package_of(type(one)) != _package_of(type(self._root))
@@ -120,10 +121,12 @@ class Attributes:
         return found | {name: getattr(one, name) for name in _references_of(one)}
 
     def changes(self, outside: Mapping[str, object], *, lacks_hooks: bool = False) -> State:
-        """Return the changes by path; raises Unstorable.
+        """Return the changes since tracking began, keyed by attribute path, such as `self.layers[0]`.
+
+        Raises `Unstorable` if a checkpoint cannot store a changed value.
 
         Args:
-            outside: The parts of the device's model and its samples, which the object may refer to, by name.
+            outside: The model's layers and tensors and the device's data, by name. They are not copied.
             lacks_hooks: Whether the model has hooks that a resumed device would not have.
         """
         packer, found, flags = Packer(self._objects, outside), {}, list[str]()
@@ -137,7 +140,10 @@ class Attributes:
         return found
 
     def _change(self, one: Any, path: str, packer: Packer, flags: list[str]) -> object:  # noqa: ANN401
-        """Return the changes of the object at a path, or None; add attributes that became True to `flags`."""
+        """Return the changes of the object at a path, or None if the object is unchanged.
+
+        The paths of attributes that have become True are appended to `flags`.
+        """
         if path in self._hashes:
             if isinstance(one, Iterator):  # nothing shows whether it has advanced
                 raise TypeError("an iterator")
@@ -166,7 +172,7 @@ class Attributes:
         return (assigned, deleted) if assigned or deleted else None
 
     def restore(self, changes: State, outside: Mapping[str, object]) -> None:
-        """Apply the changes of an earlier process; raises KeyError if the object now has other parts."""
+        """Apply a saved result of `changes` in place. Raises KeyError if a saved path no longer exists."""
         read = partial(unpack, known={**self._objects, **outside})
         for path, change in changes.items():
             one = self._objects[path]
@@ -194,7 +200,7 @@ class Attributes:
 
 @contextmanager
 def _naming(path: str) -> Iterator[None]:
-    """Turn any failure to read a value into Unstorable, since it must not end the training."""
+    """Re-raise any error in this context as `Unstorable` with the attribute's path, so training can go on."""
     try:
         yield
     except Unstorable:
@@ -216,7 +222,7 @@ def _package_of(code: object) -> str:
 
 
 def _references_of(one: object) -> tuple[str, ...]:
-    """Return the special attributes through which an object holds further state."""
+    """Return the names of special attributes, such as `__closure__`, that may lead to more state."""
     match one:
         case FunctionType():
             return "__closure__", "__defaults__", "__kwdefaults__"
@@ -230,7 +236,7 @@ def _references_of(one: object) -> tuple[str, ...]:
 
 
 def _content_hash(one: object) -> object:
-    """Return what changes with an object's content; `state_hash` alone reads only samples of large arrays."""
+    """Return a fingerprint to detect changes of an object. Arrays are hashed in full, not sampled."""
     if isinstance(one, GENERATORS):
         return state_hash(state_of(one))
     if isinstance(one, np.ndarray) and not one.dtype.hasobject:

@@ -32,7 +32,10 @@ def set_generator_state(generator: Generator, state: Any) -> None:  # noqa: ANN4
 
 
 def new_generator(state: Any, processor: str) -> Generator:  # noqa: ANN401
-    """Return a generator of the library that a state comes from; processor: that of one of torch."""
+    """Create a PyTorch, NumPy or Python random generator from a state that `state_of` has returned.
+
+    `processor` is the torch device, such as "cpu". Only a PyTorch generator uses it.
+    """
     generator: Generator
     match state:
         case torch.Tensor():

@@ -115,7 +115,7 @@ def _copy(variables: Variables) -> "VariableCopier":
 
 
 def read_owner(owner: Any) -> dict[str, Any]:  # noqa: ANN401
-    """Return the variables of a module's dict, a class, an instance, a function or a cell."""
+    """Return the variables, by name, of a module's `__dict__`, class, instance, function or closure cell."""
     if type(owner) is dict:
         return owner.copy()
     values = dict(getattr(owner, "__dict__", ()))
@@ -231,7 +231,7 @@ def is_users_class(kind: type) -> bool:
 
 
 def is_users_file(file: str) -> bool:
-    """Say whether a file is that of a custom component, or one of the user's that it imports."""
+    """Return whether a file is user code: a custom component or a file it imports, unless installed."""
     return file in custom_files and "-packages/" not in file
 
 

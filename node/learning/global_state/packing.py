@@ -49,7 +49,7 @@ def is_container(one: object) -> bool:
 
 
 def is_stateless(one: object) -> bool:
-    """Return whether an object is a library's code, a log, a setting or a data set, and so never stored."""
+    """Return whether checkpoints skip an object, as they do library code, loggers, settings and data sets."""
     if isinstance(one, FunctionType):
         return not is_users_file(one.__code__.co_filename)
     if isinstance(one, type | BaseModel):
@@ -59,11 +59,11 @@ def is_stateless(one: object) -> bool:
 
 
 class Packer:
-    """Packs values; raises TypeError for one that cannot be stored.
+    """Converts values to a form that a checkpoint can store. Raises TypeError for unsupported values.
 
     Args:
-        known: The objects that the reader has, by their paths.
-        outside: Objects that a checkpoint has elsewhere, or must not have, by their paths.
+        known: Objects that a resumed device creates again, keyed by attribute path.
+        outside: Objects that a checkpoint stores elsewhere or must not store, keyed by path.
     """
 
     def __init__(self, known: Mapping[str, object], outside: Mapping[str, object]) -> None:
@@ -73,12 +73,12 @@ class Packer:
         self.has_omitted = False
 
     def is_outside(self, one: object) -> bool:
-        """Return whether an array lies in the memory of one outside."""
+        """Return whether a tensor or array shares memory with one of the `outside` objects."""
         own = _memory_of(one)
         return bool(own) and any(own.start in memory for memory in self._memory)
 
     def pack(self, one: object) -> Packed:
-        """Return the pair for a value; code and data are `OMITTED`."""
+        """Return a value as a storable (kind, content) pair, or `OMITTED` for code and training data."""
         if is_value(one):
             return "value", one
         if id(one) in self._paths:
@@ -104,7 +104,10 @@ class Packer:
         return is_code or (is_stateless(one) and not isinstance(one, Dataset)) or self.is_outside(one)
 
     def _as_copy(self, network: nn.Module) -> tuple[str, object, object]:
-        """Return the path of a known network with the same layers, and what differs from it."""
+        """Describe a network as a copy of a known network with the same architecture.
+
+        Returns the known network's path, and the tensors and per-layer training flags of the copy.
+        """
         for path, other in self._known.items():
             if type(other) is type(network) and _layout_of(other) == _layout_of(network):
                 tensors = {name: tensor_state(one) for name, one in named_tensors(network).items()}
@@ -135,7 +138,7 @@ class Packer:
 
 
 def tensor_state(tensor: torch.Tensor) -> TensorState:
-    """Return the values of a tensor, whether it is trained, and its gradient."""
+    """Return a tensor's values, whether it is a leaf that requires a gradient, and its gradient."""
     return tensor.detach(), tensor.is_leaf and tensor.requires_grad, tensor.grad if tensor.is_leaf else None
 
 
@@ -171,7 +174,10 @@ def _kind_of(one: Any) -> tuple[str, object]:  # noqa: ANN401
 
 
 def unpack(packed: Packed, known: dict[str, Any]) -> object:
-    """Undo `Packer.pack`; known: the objects by their paths, to which new ones are added."""
+    """Rebuild a value from a result of `Packer.pack`.
+
+    `known` maps paths to existing objects. Newly created objects are added to it.
+    """
     match packed:
         case "path", path:
             return known[path]
@@ -218,7 +224,7 @@ def _layout_of(network: Any) -> object:  # noqa: ANN401
 
 
 def _memory_of(one: object) -> range:
-    """Return the addresses of an array; none for other objects."""
+    """Return the range of memory addresses of a tensor or array, or an empty range for other objects."""
     if isinstance(one, torch.Tensor) and not nn.parameter.is_lazy(one) and one.layout == torch.strided:
         storage = one.untyped_storage()
         return range(storage.data_ptr(), storage.data_ptr() + storage.nbytes())

@@ -37,7 +37,10 @@ def seeded(seed: int, *, part: str = "") -> Iterator[None]:
 
 
 def creating(seed: int) -> AbstractContextManager[None]:
-    """Enclose the creation of a custom component, whose draws all devices and a resume repeat."""
+    """Return a context that seeds the global random generators while a custom component is created.
+
+    The component then draws the same random numbers on every device and in a resumed run.
+    """
     return seeded(sub_seed(seed, Purpose.COMPONENTS))
 
 

@@ -10,7 +10,10 @@ from torch.autograd.graph import saved_tensors_hooks
 
 @contextmanager
 def saved_activations(module: nn.Module) -> Iterator[dict[int, int]]:
-    """Yield the bytes of each storage that autograd saves in this context, apart from the parameters."""
+    """Measure the memory of the activations that autograd saves for the backward pass in this context.
+
+    Yields a dict that maps the address of each saved storage to its size in bytes. Parameters are excluded.
+    """
     parameters = {p.untyped_storage().data_ptr() for p in module.parameters()}
     sizes: dict[int, int] = {}
 

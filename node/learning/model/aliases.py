@@ -9,7 +9,7 @@ from torch import nn
 
 
 def find_aliases(tensors: Mapping[str, torch.Tensor]) -> Iterator[str]:
-    """Yield the name of each tensor that has an element in common with an earlier one."""
+    """Yield the name of each tensor that shares memory with an earlier tensor in the mapping."""
     by_storage = defaultdict[int, dict[str, torch.Tensor]](dict)
     for name, tensor in tensors.items():
         if type(tensor) in (torch.Tensor, nn.Parameter) and tensor.layout == torch.strided and tensor.numel():
@@ -20,19 +20,22 @@ def find_aliases(tensors: Mapping[str, torch.Tensor]) -> Iterator[str]:
 
 
 def find_tied(tensors: Mapping[str, torch.Tensor]) -> set[str]:
-    """Return the names of all tensors that have an element in common with another one."""
+    """Return the names of all tensors that share memory with another tensor, as tied weights do."""
     return {*find_aliases(tensors), *find_aliases(dict(reversed([*tensors.items()])))}
 
 
 def _are_consecutive(tensors: Collection[torch.Tensor]) -> bool:
-    """Return whether tensors are contiguous and follow each other, as the views of a flat vector do."""
+    """Return whether all tensors are contiguous and disjoint in memory, like slices of a flat vector."""
     spans = sorted((one.data_ptr(), one.data_ptr() + one.nbytes) for one in tensors)
     are_apart = all(end <= start for (_, end), (start, _) in pairwise(spans))
     return are_apart and all(one.is_contiguous() for one in tensors)
 
 
 def _overlapping(tensors: Mapping[str, torch.Tensor]) -> Iterator[str]:
-    """Mark the bytes of each tensor in turn. Ranges would not do: the columns of a matrix interleave."""
+    """Yield the name of each tensor that overlaps an earlier tensor in the same storage.
+
+    Individual bytes are compared, since the address ranges of disjoint views can interleave.
+    """
     num_bytes = max(one.untyped_storage().nbytes() for one in tensors.values())
     is_taken = torch.zeros(num_bytes, dtype=torch.bool, device="cpu")
     for name, tensor in tensors.items():

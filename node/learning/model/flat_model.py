@@ -272,10 +272,11 @@ def flatten(
     saves_frozen: bool = False,
     layers_called: Sequence[nn.Module] = (),
 ) -> FlatModel:
-    """Make a flat model of any module, in training mode; raises BadInput if devices cannot average it.
+    """Wrap a module as a `FlatModel`, whose exchanged tensors are views of one vector.
 
-    changing: tensors that change without a gradient, besides the running statistics of torch's norms.
-    layers_called: as in `find_roles`.
+    The module is put in training mode. Raises BadInput if devices cannot average it. `changing` names the
+    tensors that change without a gradient, besides the running statistics of normalisation layers. For
+    `layers_called`, see `find_roles`.
     """
     begin_training_(module)
     roles = find_roles(module, model.local, model.shared, changing, layers_called=layers_called)

@@ -51,11 +51,12 @@ def find_roles(
     dtypes: Collection[torch.dtype] = (torch.float32,),
     layers_called: Sequence[nn.Module] = (),
 ) -> Roles:
-    """Return the roles in a module that is ready to train; raises BadInput for a pattern that fits nothing.
+    """Classify a module's tensors as shared parameters, shared statistics, local (never sent) or frozen.
 
-    local, shared: the patterns of `[model]`. changing: tensors that are known to change without a gradient.
-    dtypes: types of those that can be shared. layers_called: the layers in the order in which a forward pass
-    uses their parameters, if that is known.
+    The module must be ready to train. `local` and `shared` are the name patterns of the `[model]` settings. A
+    pattern that matches nothing raises BadInput. `changing` names tensors that change without a gradient.
+    Such tensors are shared only if their type is in `dtypes`. `layers_called` lists the layers in the order
+    in which a forward pass uses their parameters, if that is known.
     """
     personal = _matching(module, "model.local", local, layers_called)
     learned = {*changing, *_matching(module, "model.shared", shared)}
@@ -82,19 +83,19 @@ def is_variance(name: str) -> bool:
 
 
 def _is_norm(layer: nn.Module) -> bool:
-    """Return whether a layer normalises; the norms of torch and of other libraries share no base class."""
+    """Return whether a layer is a normalisation layer, judging by the names of its class and base classes."""
     is_named = any(re.search(r"Norm(ali[sz]ation)?(?![a-z])", kind.__name__) for kind in type(layer).__mro__)
     return is_named and not any(True for child in layer.children() for _ in child.parameters())
 
 
 def _last_layer(layers: Iterable[nn.Module]) -> list[nn.Module]:
-    """Return the last of some layers that trains a matrix of its own, apart from norms, if there is one."""
+    """Return a list of the last layer with a trainable weight matrix, if any. Norm layers do not count."""
     trained = (one for one in layers if any(p.requires_grad and p.ndim > 1 for p in own_tensors(one)))
     return [layer for layer in trained if not _is_norm(layer)][-1:]
 
 
 def own_tensors(layer: nn.Module) -> list[torch.Tensor]:
-    """Return the tensors of a layer without those of its sublayers, also if they are parametrised."""
+    """Return a layer's parameters and buffers, including parametrised ones but not those of sublayers."""
     parametrised = layer.get_submodule("parametrizations").parameters() if is_parametrized(layer) else ()
     return [*layer.parameters(recurse=False), *layer.buffers(recurse=False), *parametrised]
 

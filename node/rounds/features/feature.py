@@ -9,7 +9,7 @@ from node.records.outputs import LocalUpdate
 
 
 class Resumption(NamedTuple):
-    """Where a device continues after an interruption."""
+    """The round and the energy use with which a device resumes an interrupted run."""
 
     round: int
     """The next round."""
@@ -20,48 +20,51 @@ class Resumption(NamedTuple):
 
 
 class RoundFeature:
-    """A feature overrides the methods that it needs. `Averager` calls them in the order of this class."""
+    """Base class for optional features that hook into a device's rounds.
+
+    Subclasses override the hooks that they need. `Averager` calls the hooks in the order defined here.
+    """
 
     def resume(self, resumption: Resumption) -> None:
         """Continue an interrupted run, after any checkpoint has been loaded."""
 
     def before_round(self, round_: int) -> None:
-        """Act before the round is planned. This may wait, and raises Leave if the run ends meanwhile."""
+        """Run before the round is planned. This hook may block, and raises `Leave` if the run ends."""
 
     def before_training(self, *, sits_out: bool) -> None:
-        """See the model from which the local steps start. If that is replaced, this is called again."""
+        """Run before local training, and again if the model from which training starts is replaced."""
 
     def after_training(self, round_: int, learned: LocalUpdate) -> None:
-        """See the results of the local steps, before the exchange. A device that rests has taken none."""
+        """Run after local training and before the exchange, even if the device took no local steps."""
 
     def after_mixing(self, round_: int) -> None:
-        """Act on the mixed model, before its correction for drift."""
+        """Run after the model is averaged with those of other devices, and before drift correction."""
 
     def after_round(self, round_: int) -> None:
-        """See the model and the costs with which the round ends, before the planner and the report do."""
+        """Run when the round's model and costs are final, before the planner and the report read them."""
 
     def after_last_round(self) -> None:
-        """Act before the device serves its neighbours for the last time."""
+        """Run after the last round, before the device answers the neighbours that still wait for it."""
 
     def state_dict(self) -> State:
         """Return what the feature keeps between rounds, under keys that no other feature uses."""
         return {}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Continue from a checkpoint. It has the keys of other features, too, and may lack new ones."""
+        """Restore the feature from a checkpoint. `state` has other features' keys and may lack new keys."""
 
 
 @dataclass(frozen=True)
 class JointState:
-    """Several components whose keys share one part of a checkpoint."""
+    """Combines the state dicts of several components into one entry of a checkpoint."""
 
     components: Sequence[Stateful]
 
     def state_dict(self) -> State:
-        """Return the keys of all components."""
+        """Return the state dicts of all components, merged into one."""
         return {key: value for one in self.components for key, value in one.state_dict().items()}
 
     def load_state_dict(self, state: State) -> None:
-        """Let each component take its keys."""
+        """Pass the merged state dict to every component, which loads its own keys."""
         for one in self.components:
             one.load_state_dict(state)
