@@ -80,7 +80,7 @@ def check_contract(
 
 
 def _resume_(new: CustomMethod, old: CustomMethod, attributes: Attributes) -> None:
-    """Give a new method the state of an old one through a checkpoint, as a resume does."""
+    """Copy the state of gossip method `old` into `new` through a checkpoint file, as resuming a run does."""
     try:
         changes = {} if has_state_dict(old.own) else attributes.changes({})
     except Unstorable as error:

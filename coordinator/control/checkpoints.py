@@ -44,11 +44,11 @@ class CheckpointSchedule:
         return members.to_active(CheckpointEvery(rounds=every)) if every else []
 
     def receive(self, report: Report, *, run_wall_s: float, rounds: int) -> int:
-        """Return, after a device's report, a new interval, 0 if it stays."""
+        """Adapt the checkpoint interval to a device's report; return the new interval, or 0 if unchanged."""
         return self.adapt(report.stages_wall_s.checkpoint, run_wall_s=run_wall_s, rounds=rounds)
 
     def adapt(self, checkpoint_wall_s: float, *, run_wall_s: float, rounds: int) -> int:
-        """Return a new interval after a device has spent some time on a checkpoint; 0 if it stays.
+        """Lengthen the checkpoint interval if checkpoints are too slow; return it, or 0 if unchanged.
 
         An interval is only ever doubled, so that all rounds with checkpoints still are common to all devices.
         run_wall_s: seconds since the first round. rounds: rounds done since then.

@@ -350,7 +350,7 @@ class Server:
 
     @property
     def _last_written_s(self) -> float:
-        """When a device last delivered parameters, or will have scored them; those of a worker take turns."""
+        """Return the latest time at which a device delivered parameters or is due to end its evaluation."""
         return max(self._files.written_s, self._done_s, self._scored_s)
 
     def _lose_closed(self, now_s: float) -> None:

@@ -23,7 +23,7 @@ _NUM_REPEATED = 4
 
 
 def custom_replay(experiment: Experiment) -> Replay:
-    """Return the positions of all rounds, in the form that devices receive; raises BadInput."""
+    """Run the custom mobility model and return its positions as a trace for the devices; raises BadInput."""
     mobility, num_devices, num_rounds = experiment.mobility, experiment.devices, experiment.rounds
     if num_devices * num_rounds > MAX_POSITIONS:
         raise BadInput(
@@ -46,7 +46,7 @@ def _replay(_function: object, mobility: Mobility, num_devices: int, num_rounds:
 
 
 def _places_m(mobility: Mobility, num_devices: int, num_rounds: int, seed: int) -> Floats:
-    """Call the function, and return its first positions, of shape (num_rounds, num_devices, 2 or 3)."""
+    """Return the custom mobility model's positions in metres, of shape (num_rounds, num_devices, 2 or 3)."""
     where = f"{KEY} = {short(mobility.kind)}"
     given = {"num_devices": num_devices, "seed": seed, "rng": stream(seed, Purpose.MOBILITY)}
     function = bind(KEY, mobility.kind, given, thaw(mobility.options))
@@ -63,7 +63,7 @@ def _places_m(mobility: Mobility, num_devices: int, num_rounds: int, seed: int) 
 
 
 def _checked(positions: object, num_devices: int, where: str) -> Floats:
-    """Return a copy of the positions of one round, since a generator may change its array in place."""
+    """Validate the device positions of one round, and return a copy, as a generator may reuse its array."""
     try:
         places_m = np.array(positions, dtype=np.float64)
     except TypeError, ValueError:

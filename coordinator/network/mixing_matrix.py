@@ -26,7 +26,7 @@ _TOLERANCE = 1e-12
 def mixing_matrix(
     graph: "nx.Graph[int]", rule: Literal["metropolis", "max_degree", "uniform", "given"]
 ) -> SparseFloats:
-    """Return W, shape (n, n), for nodes 0 to n-1: W_ij on the edges as below, and W_ii so that rows sum to 1.
+    """Return the (n, n) gossip mixing matrix W: `rule` sets the edge weights, and W_ii makes rows sum to 1.
 
     metropolis  W_ij = 1 / (1 + max(deg_i, deg_j))
     max_degree  W_ij = 1 / (1 + the largest degree)

@@ -187,7 +187,10 @@ def _short_contacts(grid: SlotGrid) -> Iterator[str]:
 
 
 def _airtime_share(grid: SlotGrid) -> float:
-    """Return the share of its turn that a frame takes on the median link; below 1 only at a Shannon rate."""
+    """Return the fraction of its allotted airtime that a frame uses on a link with the median SNR.
+
+    The fraction is below 1 only if the radio transmits at the Shannon rate.
+    """
     radio = grid.experiment.radio
     edges = grid.network.graph.edges(data=True)
     snrs_db = [link["mean_snr_db"][end] for *ends, link in edges for end in ends]

@@ -42,7 +42,10 @@ PREDICTION_NOTE = (
 def print_bench(
     record: BenchRecord, made: Bench, console: Console, *, details: bool = False, typed: Sequence[str] = ()
 ) -> None:
-    """Draw and print a record with at least one case, and name its files; typed: the command's arguments."""
+    """Print a benchmark's results and output paths, and save its figure.
+
+    `record` must have at least one case. `typed` holds the command-line arguments.
+    """
     from hearsay.bench.figure import draw  # loads matplotlib: only after the measurement
 
     draw(record, made.folder / PICTURE)
@@ -80,7 +83,10 @@ def print_bench(
 
 
 def link_verdict(record: BenchRecord) -> str:
-    """Return a sentence on the fastest case: by its time to the target, or without one per local step."""
+    """Return a sentence that names the fastest benchmark case on the given link, and its bottleneck.
+
+    Cases are ranked by their time to the target score or, without a target, by their time per local step.
+    """
     case = _fastest(record)
     unchanged, *changes = case.measurements[0].predictions
     traits = _traits(case)
@@ -101,7 +107,7 @@ def link_verdict(record: BenchRecord) -> str:
 
 
 def _comparison_by_score(record: BenchRecord, typed: Sequence[str]) -> list[str]:
-    """Return the lines with the command that also trains the cases to a score, unless it cannot be run."""
+    """Return output lines that suggest `--target`, which compares cases by their time to reach a score."""
     scores = [score for case in record.cases if (score := case.measurements[0].score) is not None]
     if record.target is not None or len(record.cases) < 2:
         return []
@@ -244,7 +250,10 @@ def period_table(record: BenchRecord) -> Table:
 
 
 def prediction_table(record: BenchRecord) -> Table:
-    """Return the predicted period of each case, and below the fastest one those with other settings."""
+    """Return a table of the predicted time per round of each benchmark case.
+
+    Extra rows below the fastest case predict the effect of suggested changes to its settings.
+    """
     rows, labels = [], []
     for case, label in zip(record.cases, _labels(record), strict=True):
         repeats: dict[str, list[Prediction]] = {}

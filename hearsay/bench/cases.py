@@ -94,7 +94,7 @@ class Case(Size):
 
 
 class Refused(Strict):
-    """A combination of the axes that cannot be measured."""
+    """A combination of benchmark options and swept settings that cannot be measured, with the reason."""
 
     choice: str
     """Its options and settings."""

@@ -26,9 +26,9 @@ from protocol.wording import count
 def measure_latency(
     options: Options, out: Path | None, typed: Sequence[str], *, details: bool, as_json: bool
 ) -> int:
-    """Measure and print all cases, and return the exit code; raises BadInput or RunError.
+    """Run the latency benchmark, print its results, and return the exit code; raises BadInput or RunError.
 
-    typed: the arguments of the command, from which it proposes the next one.
+    `typed` holds the command-line arguments, which are used to suggest a follow-up command.
     """
     request, listen = parse_request(options), options.listen
     launcher = ExternalLauncher(listen, secret=options.secret) if listen else LocalLauncher()

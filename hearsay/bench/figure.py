@@ -199,7 +199,7 @@ def _label(case: CaseRecord) -> str:
 
 
 def _row_labels(cases: Sequence[CaseRecord]) -> list[str]:
-    """Return the label of each bar, without the words that all bars share. Only numbers keep their key."""
+    """Return a label for each case's bar, omitting shared parts and the setting names of textual values."""
     parts = [[f"{case.case.devices} devices", *_label(case).split(", ")] for case in cases]
     common = set.intersection(*map(set, parts)) if len(parts) > 1 else set()
     own = (

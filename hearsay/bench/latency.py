@@ -149,7 +149,7 @@ def _launcher(bench: Bench) -> Launcher:
 
 
 def _with_target(bench: Bench, case: CaseRecord) -> CaseRecord:
-    """Train a case for all its rounds, and add those that it needs to reach the target."""
+    """Train a benchmark case in full, and return its record with the rounds needed for the target score."""
     request = bench.request
     assert request.target is not None
     wanted = request.experiments[case.case]

@@ -57,11 +57,11 @@ def measure_run(
     rounds: int = 0,
     own_work: bool = False,
 ) -> RunMeasurement:
-    """Run an experiment once, in a temporary run folder below folder; its first rounds are the warm-up.
+    """Run an experiment once in a temporary subfolder of `folder`, and time its rounds after a warm-up.
 
-    rounds: those to measure, after which scripts are stopped; by default all others of the experiment.
-    own_work: whether the time in which a device has no core counts as waiting.
-    Raises Interrupted, BadInput if a script ends earlier, or RunError if the times are not valid.
+    `rounds` is the number of rounds to measure, by default all after the warm-up; a training script is then
+    stopped. With `own_work`, time in which a device has no CPU core counts as waiting. Raises Interrupted,
+    BadInput if a script ends too early, or RunError if the timings are invalid.
     """
     rounds = rounds or wanted.rounds - WARMUP_ROUNDS
     probe = Probe(wanted, sees_devices=launcher.starts_devices, num_rounds=WARMUP_ROUNDS + rounds)
@@ -150,7 +150,7 @@ def measure_containers(
 def rounds_to_target(
     wanted: Experiment, target: float, folder: Path, interrupt: Interrupt, launcher: Launcher
 ) -> int | None:
-    """Run a whole experiment; return the rounds until it first reaches a score, or None if it never does."""
+    """Run an experiment; return the rounds needed to reach the `target` score, or None if it never does."""
     with run_folder(folder) as place:
         run(wanted, place, lambda: nullcontext(Probe(wanted, sees_devices=False)), interrupt, launcher)
         if interrupt.count:

@@ -91,7 +91,7 @@ def _parts_s(
     rounds: int | None,
     hidden_s: float,
 ) -> dict[str, float]:
-    """Return the parts of the period by name; hidden_s: the training that overlaps the exchange."""
+    """Break down the predicted seconds per round by cause; `hidden_s` of training overlap communication."""
     exchange_s = traffic.wall_s(experiment, link)
     transfer_s = traffic.wall_s(experiment, link.model_copy(update={"delay_wall_s": 0.0}))
     shown = max(0.0, 1 - hidden_s / exchange_s) if exchange_s else 0.0

@@ -308,12 +308,12 @@ def middle(case: CaseRecord, number: Callable[[Measurement], float | None]) -> f
 
 
 def period_wall_s(case: CaseRecord) -> float:
-    """Return the period of a case: the predicted one if the record has a link, or else the measured one."""
+    """Return a case's seconds per round: predicted if `--link` was given, otherwise measured."""
     return middle(case, lambda m: m.predictions[0].period_wall_s if m.predictions else m.usual_period_wall_s)
 
 
 def step_wall_s(case: CaseRecord) -> float:
-    """Return the time per local step of a case: on the link if the record has one, or else as measured."""
+    """Return a case's seconds per local step: predicted if `--link` was given, otherwise measured."""
     return period_wall_s(case) / middle(case, lambda m: m.local_steps or 1)
 
 

@@ -87,9 +87,10 @@ class Options:
 
 
 def with_defaults(options: Options, typed: Container[str], *, quick: bool) -> Options:
-    """Return the options with the defaults that depend on other options; typed: the names of those given.
+    """Fill in the benchmark defaults that depend on other options; `typed` names the options the user gave.
 
-    Axes for which an option is the short form become that option. Raises BadInput if both are given.
+    A swept setting (axis) that has a dedicated option is moved to that option. Raises BadInput if a swept
+    setting is also given by its option or by `--set`.
     """
     of_axes = {_SHORT_FORMS[one.key]: ",".join(one.texts) for one in options.axes if one.key in _SHORT_FORMS}
     if twice := [name for name in of_axes if name in typed]:
@@ -217,9 +218,9 @@ def _own_request(options: Options, rounds: int, repeats: int) -> Request:
 def _cases(
     options: Options, axes: Sequence[Axis], build: _Build
 ) -> tuple[dict[Case, Experiment], tuple[Refused, ...]]:
-    """Return the cases of all combinations of options and axes, and the combinations that are refused.
+    """Build a benchmark case for each combination of options and swept settings; also return rejected ones.
 
-    Raises BadInput for an invalid value, for an axis without any effect, and if all are refused.
+    Raises BadInput if a value is invalid, a swept setting affects no case, or all combinations are rejected.
     """
     experiments: dict[Case, Experiment] = {}
     refused: list[Refused] = []
@@ -249,7 +250,7 @@ def _cases(
 def _without_unused(
     build: _Build, choice: Texts, texts: Texts, unused: dict[str, str]
 ) -> tuple[Case, Experiment]:
-    """Build a case without the axes that have no effect on it, and add their errors to `unused`."""
+    """Build a benchmark case, dropping swept settings that have no effect; `unused` collects the reasons."""
     try:
         return build(choice, tuple(_settings(texts)))
     except InvalidSettings as error:

@@ -18,7 +18,10 @@ LONG_RUN_ROUNDS = 1000
 
 
 def evaluation_wall_s(traffic: Traffic, experiment: Experiment, link: Link, work_s: float) -> float:
-    """Return the mean time in a round that the averaged model costs; work_s: the computing in a round."""
+    """Estimate the mean seconds per round spent on transfers for evaluating the averaged model.
+
+    `work_s` is the compute time per round, which overlaps the download of the averaged model.
+    """
     if not (evaluates_mean(experiment) and experiment.training.evaluate_every):
         return 0.0
     model_bytes = FLOAT32_BYTES * traffic.num_values
@@ -38,18 +41,18 @@ def checkpoints_wall_s(
     busy_s: float,
     uploads_s: float,
 ) -> float:
-    """Return the mean time in a round that checkpoints cost, which devices upload in the background.
+    """Estimate the mean delay per round, in seconds, that background uploads of checkpoints cause.
 
     Automatic checkpoints begin late, and become rare once a device has waited for its previous upload. So
     this follows the schedule of `CheckpointSchedule` through the rounds of the run.
 
     Args:
         traffic: The measured run.
-        experiment: Its settings.
+        experiment: The settings of that run.
         link: The link of each host.
         rounds: The rounds of the whole run, if they are known.
-        period_s: The period without any uploads.
-        busy_s: The part of it in which the exchange uses the link.
+        period_s: The time per round without any uploads.
+        busy_s: The part of `period_s` in which the model exchange uses the link.
         uploads_s: The result of `evaluation_wall_s`.
     """
     if not (num_bytes := _checkpoint_bytes(traffic, experiment)):
@@ -73,7 +76,7 @@ def checkpoints_wall_s(
 
 
 def ending_wall_s(traffic: Traffic, experiment: Experiment, link: Link) -> float:
-    """Return the time of any final average, and of the uploads of the last checkpoints and the models."""
+    """Estimate the seconds needed after the last round for final averaging, checkpoint and model uploads."""
     model_bytes = FLOAT32_BYTES * traffic.num_values
     num_bytes = _checkpoint_bytes(traffic, experiment)
     if experiment.runtime.site_files != "local":
@@ -88,14 +91,14 @@ def ending_wall_s(traffic: Traffic, experiment: Experiment, link: Link) -> float
 
 
 def _checkpoint_bytes(traffic: Traffic, experiment: Experiment) -> int:
-    """Return the size of a checkpoint that travels; those of scripts stay on their hosts."""
+    """Return the size in bytes of a checkpoint sent to the coordinator, or 0 if none is uploaded."""
     if experiment.has_script or experiment.runtime.site_files == "local" or not experiment.checkpoint_every:
         return 0
     return traffic.checkpoint_bytes or FLOAT32_BYTES * traffic.num_values
 
 
 def _upload_wall_s(num_bytes: int, num_devices: int, link: Link) -> float:
-    """Return the time in which some devices upload as much each; every piece waits for its receipt."""
+    """Estimate the seconds for `num_devices` devices to upload `num_bytes` each, in acknowledged chunks."""
     receipts_s = 2 * link.delay_wall_s * ceil(num_bytes / PIECE_BYTES)
     transfer_s = link.transfer_wall_s(num_bytes)
     return max(transfer_s + receipts_s, num_devices * transfer_s + min(receipts_s, 2 * link.delay_wall_s))

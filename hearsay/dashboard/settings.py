@@ -46,7 +46,7 @@ def setting_rows(experiment: Experiment) -> tuple[Object, ...]:
 
 
 def with_origins(rows: tuple[Object, ...], origins: Mapping[str, StoredOrigin]) -> list[Object]:
-    """Return the rows of a run with the origin of each value, after rows for its method and its profile."""
+    """Add each value's source to the rows of a run's settings, and prepend rows for method and profile."""
     names = [_row(key, one.name, None) for key, one in origins.items() if one.name]
     return [
         row | {"origin": _cell(origins[row["name"]].origin), "is_changed": True}

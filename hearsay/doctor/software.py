@@ -69,9 +69,9 @@ def data(experiment: Experiment, survey: Survey | None, folder: Folder | None) -
 
 
 def placement(experiment: Experiment, survey: Survey | None, seen: Seen) -> Placement | None:
-    """Return where `hearsay run` places the devices; None if it tries no GPU, or without a survey.
+    """Return the assignment of devices to GPUs that `hearsay run` would choose; raises BadInput.
 
-    Raises BadInput.
+    The result is None if the run would try no GPU, or if `survey`, a device's resource needs, is missing.
     """
     chosen = candidates(experiment, seen if experiment.may_use_gpus else Seen())
     if is_faster_on_cpu(experiment, survey):

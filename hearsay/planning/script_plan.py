@@ -67,7 +67,7 @@ class ScriptSize:
 
 
 def _counted_flops_per_step(run: History, experiment: Experiment) -> float:
-    """Return the mean operations of the local steps of a run; 0 if it has counted none."""
+    """Return the mean number of FLOPs per local step in a run, or 0 if the run did not count FLOPs."""
     counted = [one for one in run.devices if one.counted_cycles]
     num_steps = sum(one.local_steps or 0 for one in counted)
     return sum(one.counted_cycles for one in counted) * experiment.device.flops_per_cycle / max(num_steps, 1)

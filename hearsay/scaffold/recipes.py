@@ -162,9 +162,9 @@ def with_recipe(table: Table, recipe: Table) -> Table:
 
 
 def gains_by_mean_model(experiment: Experiment) -> bool:
-    """Say whether an experiment is a simulation that can evaluate one model in place of many.
+    """Return whether a simulation can save time by evaluating the averaged model instead of each device's.
 
-    A classification splits its test set instead, for which no device uploads its model.
+    Classification tasks are excluded: they split the test set among the devices, which needs no model upload.
     """
     has_metrics_of_devices = experiment.task.kind == "grpo"  # such as the share of equal rewards
     return (

@@ -262,7 +262,7 @@ def _num_sites(path: Path) -> int:
 
 
 def _as_table(experiment: Experiment) -> Table:
-    """Return the settings for an experiment's file, without those that follow from others or do nothing."""
+    """Return the TOML table to write to an experiment file, omitting derived settings and unused ones."""
     table: Table = {}
     for key, setting in experiment.origins.settings.items():
         is_of_method = setting.origin.by == METHOD and not is_default(key, setting.value)

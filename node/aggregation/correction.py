@@ -50,7 +50,7 @@ class Correction(ABC):
     """Whether `after` ignores `y`, and neither changes nor keeps `x`."""
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state for a checkpoint. Without this method, it has the attributes that have changed."""
+        """Return the state to checkpoint. Unless this is overridden, changed attributes are saved for you."""
         return {"bias": self.bias}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -129,7 +129,7 @@ class OuterStep(Correction):
         self._velocity: torch.Tensor | None = None
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the velocity."""
+        """Return the momentum buffer for a checkpoint."""
         return {"velocity": self._velocity}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -171,7 +171,7 @@ class OuterAdam(Correction):
         self._moments: list[torch.Tensor] = []
 
     def state_dict(self) -> dict[str, Any]:
-        """Return m and v."""
+        """Return Adam's first and second moment estimates for a checkpoint."""
         return {"moments": self._moments}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -205,7 +205,7 @@ class Corrector:
 
     @property
     def correction(self) -> Correction | None:
-        """The correction in use; `begin_anew` replaces it."""
+        """The drift correction currently in use, if any; `begin_anew` replaces it with a new instance."""
         return self._correction
 
     def switch_to_pieces(self) -> bool:
@@ -227,7 +227,7 @@ class Corrector:
         self._correction = self._create()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state of the correction; empty without."""
+        """Return the state of the drift correction, or an empty dict if there is no correction."""
         return {} if self._correction is None else self._correction.state_dict()
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -241,7 +241,7 @@ class Corrector:
         return None if self._correction is None else self._correction.bias
 
     def copy_start(self, x: torch.Tensor) -> None:
-        """Keep x before the local steps; it is copied only if the correction reads it."""
+        """Keep the parameters `x` before the local steps, copying them only if the correction needs them."""
         if not (self._correction and self._correction.needs_start):
             self._before = x
         elif not self._correction._works_in_u:
@@ -254,7 +254,7 @@ class Corrector:
         return x if self._correction is None or self._in_pieces or self._correction._works_in_u else x.clone()
 
     def end_round_(self, u: torch.Tensor, y: torch.Tensor, *, corrects: bool) -> None:
-        """Call `correct_` with the model of `copy_start`, and free that copy before the next training."""
+        """Apply the drift correction to the mixed parameters `u` if `corrects`; free `copy_start`'s copy."""
         assert self._before is not None
         if corrects and self._correction is not None:
             self.correct_(u, self._before[: len(u)], y)

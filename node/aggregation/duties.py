@@ -17,14 +17,13 @@ class Duties:
     has_test_rows: bool = True
 
     def evaluates(self, round_: int, *, sits_out: bool = False, has_final_model: bool = False) -> bool:
-        """Say whether the device's model is of interest after a round.
+        """Return whether this device should evaluate its model after the given round.
 
-        That is the model of each server. A client that has just received it evaluates it only if its
-        own test set or components of the model may give another result. With a policy, clients receive it at
-        the start of a round, unless they sit that round out. With a wall-clock deadline, those without it
-        sit the next round out.
-
-        has_final_model: whether the device ends its run with this model, whatever its turn.
+        Relays and devices without test data never evaluate; other servers and peers always do. A client
+        evaluates a newly received server model only if its own test set or model components may change the
+        result. Under a policy or a wall-clock deadline, a client has received that model unless `sits_out`
+        (it skips the round). `has_final_model` means that the device ends its run with this model, even if it
+        was not sampled.
         """
         if self.device < self.experiment.aggregation.num_relays or not self.has_test_rows:
             return False

@@ -15,10 +15,10 @@ from protocol.theory.caps import Budget
 
 @dataclass(kw_only=True)
 class MethodEvaluation:
-    """Computes training losses for a custom method.
+    """Computes the training losses that a custom gossip method requests, and charges the device's budget.
 
-    Nobody knows in advance how many a method asks for. So the meter sets aside the cost of the most expensive
-    round so far, and the device leaves the run before it lacks that.
+    The number of requests is not known in advance. The cost of the most expensive round so far is therefore
+    reserved, and the device leaves the run before its remaining budget falls below that reserve.
     """
 
     trainer: Trainer
@@ -32,7 +32,7 @@ class MethodEvaluation:
     _has_warned: bool = False
 
     def __call__(self, parameters: torch.Tensor, round_: int, num_samples: int | None) -> float:
-        """Return the loss that `GossipStep.evaluate` describes; raises BadInput."""
+        """Return the loss of `parameters` on local data (see `GossipStep.evaluate`); raises BadInput."""
         self._check(parameters, num_samples)
         if not self.has_data:
             return nan

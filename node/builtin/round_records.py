@@ -72,7 +72,7 @@ class RoundRecords:
         self.is_scored = True
 
     def score_saved_model(self) -> None:
-        """After a stop, send the scores of the saved model; a client with an outdated one has none."""
+        """Evaluate and report the saved model after a stop; a client with an outdated model has no scores."""
         is_due = self.duties.evaluates(self.rounds_done - 1, sits_out=self.averager.sits_out)
         self.reporter.send_final(self.trainer.evaluate(self.own_rows) if is_due else {}, after_stop=True)
         if self.experiment.scores_clients_centrally:

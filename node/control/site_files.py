@@ -180,7 +180,7 @@ class SiteFiles(LocalFiles):
         self._announced = {rounds for rounds in self._saved() if self._stays(self._checkpoint(rounds))}
 
     def _stays(self, checkpoint: Path) -> bool:
-        """Return whether the coordinator gets at most the shared parameters of a checkpoint."""
+        """Return whether a checkpoint stays on the device; at most its shared parameters are then sent."""
         return not self.mirror or self.keeps_personalised or checkpoint_attributes(checkpoint) is not None
 
     @contextmanager

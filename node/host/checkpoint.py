@@ -60,7 +60,7 @@ class Stateful(Protocol):
 
 
 def write_checkpoint(file: Path, state: State, metadata: Mapping[str, str] | None = None) -> None:
-    """Write a state, with further metadata for readers without torch; raises OSError."""
+    """Save a state dict as a safetensors file, with `metadata` readable without torch; raises OSError."""
     tensors: dict[str, torch.Tensor] = {}
     rest = json.dumps(_without_tensors(state, tensors))
     metadata = {"hearsay_format": str(FORMAT), "state": rest, **(metadata or {}), **UNSEALED}

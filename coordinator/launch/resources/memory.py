@@ -40,9 +40,10 @@ MANY_DEVICES = 20
 
 
 def why_no_processes(experiment: Experiment, sizes: Sizes | None, gpus: Sequence[Gpu] = ()) -> str:
-    """Return why a process per device does not fit on this host, or is slow on its GPUs; otherwise empty.
+    """Return why this host should not run one process per device, or an empty string if it can.
 
-    gpus: those that the run may use. They count if its devices fit on them, in processes or in workers.
+    The reason is a lack of memory or file descriptors, or slow sharing of GPUs. `gpus` are considered only if
+    the devices fit on them, in separate processes or in workers (processes that run several devices).
     """
     subject = f"{experiment.devices} devices with a process each would"
     if (

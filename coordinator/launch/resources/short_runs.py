@@ -20,9 +20,9 @@ FASTER_ON_CPU = 'this short run is faster on the CPU; to use GPUs, set resources
 
 
 def is_faster_on_cpu(experiment: Experiment, sizes: Sizes | None) -> bool:
-    """Return whether `resources.gpus = "auto"` chooses the CPU, although torch sees a GPU.
+    """Return whether `resources.gpus = "auto"` picks the CPU, as the run would end before a GPU has started.
 
-    All cores of the host count, so that the choice does not depend on the number of jobs of a study.
+    The estimate uses all cores of the host, so the choice does not depend on the number of parallel runs.
     """
     may_choose = experiment.resources.gpus == "auto" and experiment.transport.kind != "nccl"
     has_known_steps = not (experiment.training.is_adaptive or experiment.privacy.is_on)
@@ -36,7 +36,7 @@ def is_faster_on_cpu(experiment: Experiment, sizes: Sizes | None) -> bool:
 
 
 def _num_passes(experiment: Experiment, sizes: Sizes) -> int:
-    """Estimate how often a sample passes forward in the whole run; a backward pass counts twice."""
+    """Estimate the run's total compute in single-sample forward passes; a backward pass counts as two."""
     training, num_learners = experiment.training, len(learners(experiment))
     largest = max(1, *sizes.num_samples)
     per_round = training.steps_per_round(largest) * min(training.batch_size, largest)

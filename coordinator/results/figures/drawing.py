@@ -35,7 +35,7 @@ MAX_GAPS = 64
 
 
 class OneNotation(Formatter):
-    """Labels all ticks of an axis plainly, as in 0.01 or 100, or all with a power of ten."""
+    """A tick formatter that uses one notation for a whole axis: either decimal or scientific."""
 
     _has_powers = False
 

@@ -355,7 +355,7 @@ def find_resume_point(
 
 
 def require_whole_state(folder: Path, point: ResumePoint) -> None:
-    """Raise BadInput if a checkpoint that the resume needs lacks an attribute of a custom component."""
+    """Raise BadInput if a checkpoint needed for resuming omits part of a custom component's state."""
     for start in point.devices.values():
         if (
             start.checkpoint

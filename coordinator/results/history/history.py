@@ -345,7 +345,7 @@ class History(Attendance):
         return list(dict.fromkeys(name for one in evaluations for name in one.metrics))
 
     def last_evaluation(self, device: int) -> DeviceTotals | Scored:
-        """Return what has the newest metrics and classes of a device."""
+        """Return the record that holds a device's latest evaluation metrics and per-class results."""
         return self.stop_scores.get(device, self.devices[device])
 
     @property
@@ -370,12 +370,12 @@ class History(Attendance):
         return [event for event in self.events if isinstance(event, Scheduled)]
 
     def last_values(self, name: str) -> dict[int, float]:
-        """Return the honest survivors' values in the last round that all of them reported, or the last one.
+        """Return the final value of a metric for each honest device that has not failed.
 
-        name: "loss" for the training loss, or a metric of the task. A device that left early does not count
-        for the choice of the round; its own last value is added. So is that of each script, which logs in
-        rounds of its own, unless earlier metrics would be those of a server's older models. A device that
-        was stopped has the metrics of the model that it has saved.
+        `name` is "loss" for the training loss, or a metric of the task. Values come from the last round that
+        all these devices reported, if there is one. A device that left early contributes its own last value.
+        So does a user's training script, unless earlier metrics would describe outdated server models. A
+        stopped device contributes the metrics of its saved model.
         """
         by_round = self._last_rounds.get(name, {})
         if name == LOSS:

@@ -206,7 +206,7 @@ def _scores(run: History, of_devices: float | None) -> tuple[float | None, float
 
 
 def _scored_model(run: History, experiment: Experiment) -> str:
-    """Return which model has the score, or nothing if it is the saved one."""
+    """Describe which model the reported score belongs to; return an empty string for the saved model."""
     name = run.started.score.name
     scored = run.last_values(name).keys() & run.stayed
     steps = (run.scored_after.get(device, {}).get(name) for device in scored)
@@ -230,7 +230,7 @@ def _metrics_in_use(verdicts: Iterable[SiteVerdict]) -> dict[str, float]:
 
 
 def _mean_model_metrics(run: History, rounds: int) -> dict[str, float]:
-    """Return the last metrics of the averaged model; none if they are not those of the saved models."""
+    """Return the averaged model's last metrics, or an empty dict if they predate the saved models."""
     last = run.mean_model
     if run.ended.how == "finished":
         is_current = last is not None and last.round + 1 >= rounds

@@ -10,10 +10,10 @@ from protocol.errors import BadInput
 
 
 def place_runs(runs: Sequence[StudyRun], x: str) -> tuple[list[StudyRun], list[str]]:
-    """Return each run at each value of the setting `x` for which it stands, and notes for a caption.
+    """Assign each run to its values of the setting `x` on the x axis; return the runs and caption notes.
 
-    A run on which the setting has no effect, such as an ideal radio over the SNR, stands for all values that
-    the others have. Raises BadInput if a run lacks the setting, or if it affects no run.
+    A run that the setting does not affect, such as an ideal radio in an SNR sweep, is repeated at every value
+    of the other runs. Raises BadInput if a run lacks the setting, or if the setting affects no run.
     """
     unaffected = {run: reason for run in runs if (reason := run.why_unused(x))}
     places = {
@@ -40,9 +40,9 @@ def place_runs(runs: Sequence[StudyRun], x: str) -> tuple[list[StudyRun], list[s
 
 
 def axis_places(runs: Sequence[StudyRun], x: str) -> dict[Value, float]:
-    """Return the place of each value of a setting on an axis, in ascending order.
+    """Map each value of the setting `x` to its coordinate on a plot axis, in ascending order.
 
-    Numbers stand for themselves. If any value is a word, all are placed at 0, 1, … in the order of the runs.
+    A number is its own coordinate. If any value is not numeric, all are placed at 0, 1, … in run order.
     """
     values = list(dict.fromkeys(value for run in runs if (value := run.value(x)) is not None))
     if has_words(values):
@@ -51,7 +51,7 @@ def axis_places(runs: Sequence[StudyRun], x: str) -> dict[Value, float]:
 
 
 def has_words(values: Iterable[Value]) -> bool:
-    """Return whether some values of a setting are no numbers."""
+    """Return whether any of the values is categorical, that is, a string or a boolean."""
     return any(isinstance(value, str | bool) for value in values)
 
 

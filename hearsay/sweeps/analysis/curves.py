@@ -220,7 +220,7 @@ def read_curves(
 
 
 def _after_earlier_stages(last: Trace, folder: Path, x: str, y: str, *, of_devices: bool) -> Trace:
-    """Return the trace of a study's run behind those of its earlier stages, whose costs it includes."""
+    """Prepend the curves of earlier training stages to a run's curve, with cumulative x values."""
     places, values, spent = [], [], 0.0
     for stage, summary in earlier_summaries(folder).items():
         log = history(read_events(stage))

@@ -19,9 +19,10 @@ FORMATS = ("csv", "parquet")
 
 
 def write_tables(folders: Sequence[Path], form: str, out: Path | None) -> list[Path]:
-    """Write the tables of runs and sweeps to out, by default the only folder; return the files.
+    """Export the result tables of runs and sweeps to the folder `out`, and return the written paths.
 
-    A file that differs from its new table is kept in `.replaced`. Raises BadInput.
+    With a single input folder, `out` defaults to that folder. An existing file with different contents is
+    moved to `.replaced`. Raises BadInput.
     """
     if form not in FORMATS:
         raise BadInput(f"--format {form}: no such format; {nearest(form, FORMATS)}")

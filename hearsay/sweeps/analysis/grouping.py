@@ -75,9 +75,9 @@ def colour_numbers(groups: Sequence[Group], labels: Sequence[str]) -> dict[str, 
 
 
 def dash_numbers(groups: Sequence[Group], labels: Sequence[str]) -> dict[str, int]:
-    """Return the number of each curve's line style by label, so that a value has one style in all variants.
+    """Map each curve's label to a line style index; curves with the same swept values share a style.
 
-    It is empty unless the curves differ in other swept settings than their variant.
+    The result is empty if the curves differ in no swept setting other than the experiment's variant.
     """
     keys = [key for key in varying(group.axes for group in groups) if key != VARIANT]
     own = {name: tuple(map(group.axes.get, keys)) for name, group in zip(labels, groups, strict=True)}

@@ -46,7 +46,7 @@ LABELS = {
 
 
 def y_heading(found: Curves) -> str:
-    """Return the quantity of some curves as a label, which names the rows on which models were scored."""
+    """Return the y-axis label of the curves, with "Held-out" for "Test" if all runs used a held-out split."""
     scored = [seed.run for _, seeds in found.rows for seed in seeds if seed.trace]
     is_held_out = all(run.settings.get(HOLDOUT) for run in scored)
     text = column_heading(found.y, is_metric=bool(found.models))

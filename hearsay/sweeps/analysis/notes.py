@@ -55,7 +55,10 @@ def scored_model(run: StudyRun, column: str) -> str:
 
 
 def require_one_scoring(runs: Sequence[StudyRun]) -> None:
-    """Raise BadInput if only some runs were scored on their devices' own mix, unless an axis says which."""
+    """Raise BadInput if some runs used per-device test sets and others a common test set.
+
+    Runs that sweep `data.test_mix`, the setting that makes this choice, are exempt.
+    """
     ended = [run for run in runs if run.summary and TEST_MIX not in run.axes]
     own = next((run for run in ended if run.has_own_mix), None)
     common = next((run for run in ended if run.summary and not run.summary.has_local_tests), None)

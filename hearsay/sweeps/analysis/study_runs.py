@@ -80,7 +80,7 @@ class StudyRun:
 
     @property
     def has_own_mix(self) -> bool:
-        """Whether its devices were scored on test rows that were dealt out by their mix of classes."""
+        """Whether each device was evaluated on test samples that match its own class distribution."""
         if not (self.summary and self.summary.has_local_tests) or self.why_unused(TEST_MIX):
             return False
         is_personal = self.settings.get("model.local") not in (None, "[]")

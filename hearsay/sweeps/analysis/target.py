@@ -39,7 +39,10 @@ def check_accuracy(target: float | None, *, has_accuracy: bool) -> None:
 
 
 def costs_to(target: float, folder: Path) -> ToTarget | None:
-    """Return the costs of the run in a folder, with earlier stages; None if it never reached the target."""
+    """Return the rounds, bytes, airtime and energy that a run needed to reach the `target` score.
+
+    The costs include earlier training stages. The result is None if the run never reached the target.
+    """
     from hearsay.sweeps.analysis.curves import scores  # loads pandas
 
     runs = [history(read_events(stage)) for stage in (*earlier_stages(folder).values(), folder)]
@@ -58,7 +61,7 @@ def costs_to(target: float, folder: Path) -> ToTarget | None:
 
 
 def _costs_of(run: History, num_rounds: int | None) -> ToTarget:
-    """Return the costs of the first rounds of a run; None stands for all."""
+    """Return the bytes, airtime and energy of a run's first `num_rounds` rounds, or of all rounds if None."""
     if num_rounds is None:
         num_rounds = 1 + max((event.round for event in run.events if isinstance(event, Report)), default=-1)
     num_bytes, air_s, joules = 0, 0.0, []

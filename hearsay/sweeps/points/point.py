@@ -37,11 +37,11 @@ class Point:
 
     @property
     def chooses_workers(self) -> bool:
-        """Whether the user has left open which devices share a process."""
+        """Whether devices may be grouped into processes automatically, as the user has set no grouping."""
         return self.experiment.origins.leaves_placement_open
 
     def runs(self, study: Path) -> "list[Point]":
-        """Return a point for each stage, each of which starts from those before it; raises BadInput."""
+        """Split this run into one run per training stage, each continuing earlier ones; raises BadInput."""
         if not self.earlier:
             return [self]
         if self.script:
@@ -65,7 +65,7 @@ class Point:
         return find_inputs(self.experiment, self.script, self.folder)
 
     def model_folders(self) -> list[Path]:
-        """Return the paths of its initial model and teacher, of earlier stages, and of all their parents."""
+        """Return the paths of this run's initial model, teacher and earlier stages, and their parents."""
         names = [
             self.experiment.model.start_from,
             self.experiment.task.teacher,

@@ -15,7 +15,9 @@ TEST_MIX = "data.test_mix"
 
 
 def scoring_overrides(experiments: Iterable[Experiment], runs: Path | None) -> list[str]:
-    """Return the override that scores all runs on their devices' own mix if one of them needs that.
+    """Return the override `data.test_mix=own` if any run of a study needs it, so scores stay comparable.
+
+    With this override, each device is evaluated on test samples that match its own class distribution.
 
     Args:
         experiments: The last stage of each run, as the user has asked for it.
@@ -48,7 +50,7 @@ def may_deal_rows(experiment: Experiment) -> bool:
 
 
 def _adds_personal_layers(common: Sequence[Experiment], runs: Path | None) -> bool:
-    """Return whether `model.local` is new to a study that keeps the common scores of an earlier release."""
+    """Return whether personalized layers are new to a study whose common test set is an old default."""
     settings = (one.origins.settings.get(TEST_MIX) for one in common if one.model.local)
     is_unasked = any(setting and setting.rank is Rank.FORMER for setting in settings)
     return is_unasked and not any(one.model.local for one in _finished(runs))

@@ -14,7 +14,7 @@ _FAULTS = ("valid", "invalid_reason", "devices_diverged", "devices_lost", "frame
 
 
 def earlier_summaries(point: Path) -> dict[Path, Summary]:
-    """Return the summary of each stage before the run in a folder, by its folder; raises BadInput."""
+    """Return the summaries of the training stages before the run in `point`, by folder; raises BadInput."""
     summaries = {}
     for name, folder in earlier_stages(point).items():
         try:
@@ -25,7 +25,7 @@ def earlier_summaries(point: Path) -> dict[Path, Summary]:
 
 
 def with_earlier_stages(summary: Summary, point: Path) -> Summary:
-    """Return the summary of a run with the costs and faults of the stages before it; raises BadInput."""
+    """Add the costs and faults of earlier training stages to a run's summary; raises BadInput."""
     stages = [*earlier_summaries(point).values(), summary]
     if len(stages) == 1:
         return summary

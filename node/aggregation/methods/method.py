@@ -50,7 +50,7 @@ class Surroundings(Protocol):
 
     @property
     def method_log(self) -> Logged:
-        """What the method has logged in this round."""
+        """The values that the gossip method has logged in the current round."""
 
     def link_snrs_db(self, round_: int) -> Mapping[int, float]:
         """Return `GossipStep.snr_db`."""
@@ -218,7 +218,7 @@ class Method(ABC):
         return MessageSpec()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state for a checkpoint. Without this method, it has the attributes that have changed."""
+        """Return the state to checkpoint. Unless this is overridden, changed attributes are saved for you."""
         return {}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:  # noqa: B027  # most methods keep nothing

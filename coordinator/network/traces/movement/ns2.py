@@ -26,7 +26,7 @@ _EXAMPLE = '$node_(0) set X_ 10.0, or $ns_ at 2.5 "$node_(0) setdest 40.0 30.0 1
 
 
 class _Command(NamedTuple):
-    """A coordinate that is set, or a destination with its speed."""
+    """One ns-2 movement command, which either sets a node's coordinate or gives its destination and speed."""
 
     time_s: float
     line: int
@@ -35,12 +35,12 @@ class _Command(NamedTuple):
 
 
 def is_ns2(text: str) -> bool:
-    """Return whether a text has the commands of ns-2."""
+    """Return whether the text looks like a movement file of the ns-2 network simulator."""
     return re.search(r'^\s*"?\$(?:node_\(|ns_\s)', head_of(text), re.MULTILINE) is not None
 
 
 def read_ns2(text: str, reading: Reading) -> PositionTrace:
-    """Read a trace, which lasts from second 0 until its last node has arrived; raises BadInput."""
+    """Parse an ns-2 movement file into a trace from time 0 until the last node stops; raises BadInput."""
     commands = defaultdict[str, list[_Command]](list)
     for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
         # The generator of ns-2 also writes the hops between nodes, for an object that is called god.
@@ -59,7 +59,7 @@ def read_ns2(text: str, reading: Reading) -> PositionTrace:
 
 
 def _parse(line: str, number: int, reading: Reading) -> tuple[str, _Command]:
-    """Return the node and the command of a line."""
+    """Parse one line of an ns-2 movement file, and return the node's ID and the movement command."""
     if not (found := _COMMAND.fullmatch(line)):
         raise reading.error(number, f"is no movement of ns-2; expected {_EXAMPLE}")
     cells = [found["value"]] if found["axis"] else [found["x"], found["y"], found["speed"]]
@@ -74,7 +74,7 @@ def _parse(line: str, number: int, reading: Reading) -> tuple[str, _Command]:
 
 
 def _path(commands: list[_Command], reading: Reading) -> dict[int, tuple[int, tuple[float, ...]]]:
-    """Return the line and the position of each waypoint of a node, by its time in microseconds."""
+    """Return a node's waypoints as a mapping from time in microseconds to (line number, position)."""
     if not {0, 1} <= {one.axis for one in commands if one.time_s == commands[0].time_s}:
         raise reading.error(commands[0].line, "the node has no first position; set its X_ and Y_")
     # At one time, positions are set before the node sets out from them.
