@@ -90,8 +90,7 @@ def link_verdict(record: BenchRecord) -> str:
     case = _fastest(record)
     unchanged, *changes = case.measurements[0].predictions
     traits = _traits(case)
-    values = {key: traits[key] for key in _varying(record) if traits.get(key)}
-    name = ", ".join(value if value[0].isalpha() else f"{key}={value}" for key, value in values.items())
+    name = ", ".join(f"{key}={traits[key]}" for key in _varying(record) if traits.get(key))
     text = f"{milliseconds(step_wall_s(case))} ms per local step"
     if case.rounds_to_target:
         text = f"{duration(_target_wall_s(case))} to a score of {record.target:g}, at {text}"
@@ -112,9 +111,7 @@ def _comparison_by_score(record: BenchRecord, typed: Sequence[str]) -> list[str]
     if record.target is not None or len(record.cases) < 2:
         return []
     if record.is_built_in or not scores:
-        return [
-            "A fast round may learn less. With an experiment that has a score, --target compares that too."
-        ]
+        return ["A fast round may learn less. For a file or a script, --target SCORE also compares that."]
     end = typed.index("--") if record.command else len(typed)
     own = [
         word
@@ -194,6 +191,11 @@ def _period_notes(record: BenchRecord, made: Bench) -> list[str]:
     notes = []
     if record.planned_rounds:
         notes.append("The projection includes the start-up; the command and its report add a few seconds.")
+    if record.target is not None:
+        notes.append(
+            "The time to the score excludes the start-up, and ends with the first evaluation that reaches it"
+            + ("; so the script must log its score regularly." if record.command else ".")
+        )
     if any(misses_checkpoints(one, record.rounds) for one in experiments):
         notes.append("No checkpoint was due in the measured rounds; raise --rounds to include one.")
     if record.planned_rounds and any(

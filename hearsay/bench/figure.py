@@ -30,7 +30,7 @@ from coordinator.results.figures.drawing import (
     ticks_at,
 )
 from hearsay.bench.bottleneck import share
-from hearsay.bench.record import BenchRecord, CaseRecord, middle, shown_stages, step_wall_s
+from hearsay.bench.record import BenchRecord, CaseRecord, middle, period_wall_s, shown_stages, step_wall_s
 from protocol.arrays import Floats
 
 MAX_LABEL_WIDTH = 36
@@ -61,7 +61,7 @@ def draw(record: BenchRecord, path: Path) -> None:
         name = f"{size} ({cases[0].num_parameters:,} parameters)"
         _draw_stages(row[1], cases)
         if record.link:
-            _draw_predictions(row[-1], cases, str(record.link))
+            _draw_predictions(row[-1], record, cases)
         if not has_curves:
             _draw_bars(row[0], record, cases, name)
             continue
@@ -126,11 +126,15 @@ def _draw_bars(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], nam
         _legend_below(axes, 1)
 
 
-def _draw_predictions(axes: Axes, cases: Sequence[CaseRecord], link: str) -> None:
-    """Draw the predicted time per local step of every case."""
-    dress(axes, "predicted", f"ms per local step, for\n{link}", "")
+def _draw_predictions(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord]) -> None:
+    """Draw the predicted time of every case: to the target score, or else per local step."""
+    unit, values = "ms per local step", [1e3 * step_wall_s(case) for case in cases]
+    if any(case.rounds_to_target for case in cases):
+        unit = f"s to a score of {record.target:g}"
+        values = [(case.rounds_to_target or np.nan) * period_wall_s(case) for case in cases]
+    dress(axes, "predicted", f"{unit}, for\n{record.link}", "")
     y = label_rows(axes, _row_labels(cases))
-    axes.barh(y, [1e3 * step_wall_s(case) for case in cases], color=COLOURS[2], height=0.75)
+    axes.barh(y, values, color=COLOURS[2], height=0.75)
 
 
 def _draw_stages(axes: Axes, cases: Sequence[CaseRecord]) -> None:

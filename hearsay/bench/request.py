@@ -174,7 +174,8 @@ def _built_in_request(options: Options, rounds: int, repeats: int) -> Request:
 def _own_request(options: Options, rounds: int, repeats: int) -> Request:
     """Return the request for a file, a script, or both; empty options keep the file's settings."""
     script, source = options.script, options.file or TomlText(NETWORK)
-    written = load(source, options.overrides, for_script=script is not None)
+    has_variants = any(axis.key == "variant" for axis in options.axes)
+    written = load(source, options.overrides, notes=not has_variants, for_script=script is not None)
     if written.has_script and script is None:
         raise BadInput(f"{source}: its devices are scripts; add the script's command, as in {EXAMPLE}")
     if written.fault:

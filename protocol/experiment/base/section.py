@@ -97,7 +97,7 @@ class Section(Documented):
         return self
 
     def refusals(self) -> list[Refusal]:
-        """Return the conflicts between settings in nested sections or, if there are none, in this section."""
+        """Return an error for each value that other settings rule out; nested sections are checked first."""
         values = (getattr(self, name) for name in vars(self) if name in self.model_fields_set)  # defaults fit
         parts = (one for value in values for one in (value if type(value) is tuple else [value]))
         inner = [refusal for one in parts if isinstance(one, Section) for refusal in one.refusals()]

@@ -110,7 +110,7 @@ def option_keys(settings: Settings, keys: Collection[str], folder: Path) -> dict
 
 
 def gather_options[Item](items: Mapping[str, Item], options: Mapping[str, str]) -> dict[str, Item]:
-    """Return `items` with keys renamed according to `options`, the mapping from `option_keys`."""
+    """Return settings in which each option of a custom component has its key below `SECTION.options`."""
     return {options.get(key, key): item for key, item in items.items()}
 
 

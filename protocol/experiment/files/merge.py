@@ -71,7 +71,7 @@ def merge(request: Request, *, for_script: bool = False) -> Merged:
 
 
 def _start(setting: Setting, folder: Path) -> Path:
-    """Return the base folder for a setting's relative paths: the working directory for an override."""
+    """Return where a setting's relative paths start: at `folder`, or for `--set` at the working directory."""
     return Path() if setting.rank >= Rank.OVERRIDE else folder
 
 

@@ -136,7 +136,7 @@ class Stack:
 def rank_of_values(name: Setting) -> Rank:
     """Return the priority of the settings that a named method or radio profile expands to.
 
-    Variants, overrides and sweep values can be combined, so a name in any of them ranks below all three.
+    A value that the user has spelled out in a variant, with `--set` or on an axis wins over these settings.
     """
     return Rank.NAME if name.rank in (Rank.VARIANT, Rank.OVERRIDE, Rank.SWEPT) else name.rank
 

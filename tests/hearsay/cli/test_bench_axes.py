@@ -72,7 +72,7 @@ def test_the_advice_is_for_the_link_and_its_command_runs(shell, file, tmp_path):
     code, stdout, stderr = shell("bench", "latency", file, *axes, *options, "--out", tmp_path / "first")
     assert code == 0, stderr
     *_, command, verdict = stdout.splitlines()
-    assert verdict.startswith("Fastest on this link: int8")
+    assert verdict.startswith("Fastest on this link: codec.kind=int8")
     assert "the rate of the link" in verdict
     assert "  codec.kind=" not in stdout  # an axis is measured, and not guessed
     assert stdout.count("aggregation.staleness_rounds=2: refused: ") == 2
