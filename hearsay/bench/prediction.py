@@ -7,7 +7,12 @@ from hearsay.bench.cases import changed
 from hearsay.bench.link import Link
 from hearsay.bench.record import Measurement, Prediction
 from hearsay.bench.traffic import Traffic
-from hearsay.bench.uploads import checkpoints_wall_s, ending_wall_s, evaluation_wall_s
+from hearsay.bench.uploads import (
+    checkpoints_wall_s,
+    ending_wall_s,
+    evaluation_wall_s,
+    hidden_evaluation_wall_s,
+)
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 
@@ -95,9 +100,10 @@ def _parts_s(
     exchange_s = traffic.wall_s(experiment, link)
     transfer_s = traffic.wall_s(experiment, link.model_copy(update={"delay_wall_s": 0.0}))
     shown = max(0.0, 1 - hidden_s / exchange_s) if exchange_s else 0.0
+    evaluation_s = (measured.evaluation_wall_s or 0.0) - hidden_evaluation_wall_s(traffic, experiment, link)
     parts_s = {
         _WORK: fmean(one.work_wall_s for one in traffic.rounds),
-        _EVALUATION: measured.evaluation_wall_s or 0.0,
+        _EVALUATION: max(0.0, evaluation_s),
         "the rate of the link": shown * transfer_s,
         "the delay of the link": shown * (exchange_s - transfer_s)
         + traffic.validation_wall_s(experiment, link),

@@ -25,10 +25,28 @@ def evaluation_wall_s(traffic: Traffic, experiment: Experiment, link: Link, work
     if not (evaluates_mean(experiment) and experiment.training.evaluate_every):
         return 0.0
     model_bytes = FLOAT32_BYTES * traffic.num_values
-    # One device receives the mean while it computes, and the rest of that delays its next exchange.
-    return_s = max(0.0, link.transfer_wall_s(model_bytes) - work_s)
+    # One device receives the mean while it computes, and while the others keep the coordinator's link busy.
+    return_s = max(
+        0.0, link.transfer_wall_s(model_bytes) - work_s - _others_upload_s(traffic, experiment, link)
+    )
     upload_s = _upload_wall_s(model_bytes, len(averaged_devices(experiment)), link)
     return (upload_s + return_s) / experiment.training.evaluate_every
+
+
+def hidden_evaluation_wall_s(traffic: Traffic, experiment: Experiment, link: Link) -> float:
+    """Return for how long in a round one device can evaluate while the link keeps the others busy."""
+    training = experiment.training
+    if experiment.aggregation.kind == "server":
+        evaluates_alone = training.evaluate in ("split", "mean") and not experiment.model.local
+        return traffic.wall_s(experiment, link) / max(training.evaluate_every, 1) if evaluates_alone else 0.0
+    if evaluates_mean(experiment) and training.evaluate_every:
+        return _others_upload_s(traffic, experiment, link) / training.evaluate_every
+    return 0.0
+
+
+def _others_upload_s(traffic: Traffic, experiment: Experiment, link: Link) -> float:
+    """Return the time in which all devices but one upload their models for an evaluation."""
+    return (len(averaged_devices(experiment)) - 1) * link.transfer_wall_s(FLOAT32_BYTES * traffic.num_values)
 
 
 def checkpoints_wall_s(

@@ -112,6 +112,21 @@ def test_the_averaged_model_costs_an_upload_of_each_device(every):
     assert found["training.evaluate=split"].period_wall_s == without.period_wall_s
 
 
+@pytest.mark.parametrize(
+    ("settings", "shown_s"),
+    [
+        ((), 5),
+        (("training.evaluate=mean",), 2),  # the other three devices upload for a second each
+        (("method=fedavg",), 0),  # the server evaluates while its models travel
+        (("method=fedavg", "training.evaluate=all"), 5),
+    ],
+)
+def test_one_device_evaluates_while_the_others_use_the_link(settings, shown_s):
+    settings = ("runtime.site_files=coordinator", "runtime.checkpoint_every=0", *settings)
+    periods_s = [predicted(*settings, evaluation_wall_s=one)[""].period_wall_s for one in (0, 5)]
+    assert periods_s[1] - periods_s[0] == pytest.approx(shown_s)
+
+
 def test_checkpoints_that_travel_bound_the_period():
     found = predicted(
         "runtime.site_files=coordinator", "runtime.checkpoint_every=1", link=parse_link("1mbit,0s")

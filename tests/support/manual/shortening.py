@@ -5,7 +5,7 @@ ONLY_RELEASE = {
         "--quick -- python",
         "network.toml --method",
         "--link",
-        "--radio ideal --method",
+        "method=dpsgd,diloco devices",
         "--out runs/before",
         "--out runs/after",
         "compare",
@@ -28,7 +28,7 @@ ONLY_RELEASE = {
 
 REPLACED = {
     "README.md": {"4:16:3": "10,16", "seed=1:5": "seed=1"},
-    "docs/bench.md": {"100k,25M": "10k,100k"},
+    "docs/bench.md": {"100k,resnet20": "10k,cnn", "devices=4,8": "devices=3", "int8,rotated": "int8"},
     "docs/budgets.md": {"seed=1:3": "seed=1"},
     "docs/radio.md": {"seed=1:3": "seed=1:2"},
     "docs/studies.md": {
@@ -67,7 +67,7 @@ FURTHER_OPTIONS = {
         "--link": ONE_REPEAT,
         "--out runs/before": SMALL_MODEL,
         "--out runs/after": SMALL_MODEL,
-        "--radio ideal --method": ONE_REPEAT,
+        "method=dpsgd,diloco devices": ONE_REPEAT,
     },
     "docs/budgets.md": {
         "run budget.toml": ["--set=budget.joules=0.3"],  # even two rounds spend all of it
