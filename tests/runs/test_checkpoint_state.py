@@ -27,6 +27,7 @@ COVERED = (
     "choco",
     "outer",
     "fedavg",
+    "fedavg_ft",
     "fedprox",
     "scaffold",
 )
@@ -75,7 +76,7 @@ def assert_resumes_after_every_round(settings):
     experiment = lossy(settings)
     whole = rehearse(experiment, checkpoint_every=1)
     links = [link for reports in whole.reports.values() for one in reports for link in one.links.values()]
-    assert any(link.packets_lost for link in links)
+    assert any(link.packets_lost for link in links) or experiment.aggregation.kind == "none"
     assert (0 < whole.rounds(2) < experiment.rounds) == ("budget" in settings)
     for rounds in range(1, experiment.rounds):
         resumed = rehearse(experiment, seed=rounds, resumes=(whole, rounds))  # frames arrive in another order

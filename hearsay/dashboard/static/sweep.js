@@ -209,7 +209,7 @@ function drawMeans(sweep, view, redraw) {
       const [curve, remark] = curveOf(curves, key);
       if (!curve?.[axis]) return [];
       const { x, mean, half_width: half } = curve[axis];
-      const band = hasBands && half && [-1, 1].map((sign) => mean.map((y, i) => y + sign * half[i]));
+      const band = hasBands && half ? [-1, 1].map((sign) => mean.map((y, i) => y + sign * half[i])) : null;
       return { label: label + remark, style, x, y: mean, band };
     });
   const curvesOf = ({ curves }) => Object.values(curves).flatMap((one) => one[axis] ?? []);
