@@ -503,8 +503,7 @@ def test_sweep_shows_every_condition(browser, serve, tmp_path):
         page.locator("#conditions").wait_for()
         assert len(plotted(page, "score")) == 13
 
-        for text in ("Plot all", "Plot none"):
-            page.get_by_text(text).click()
+        page.get_by_text("Plot none").click()
         for snr in (1, 2, 3):
             page.get_by_label(f"Plot radio.snr_db={snr}", exact=True).check()
         page.wait_for_function("document.querySelector('#chart-score').data.length === 9")
