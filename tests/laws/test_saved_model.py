@@ -27,6 +27,14 @@ def expected_losses(run, settings):
     """Return the test loss of each client, or of each device if they have a common test set."""
     experiment = run.experiment
     devices = range(experiment.devices)
+    if settings.get("data.kind") == "parts:common" and "model.local" in settings:  # the rows are dealt out
+        dealt = {device: run.test_samples(device) for device in devices}
+        common = np.concatenate([rows(client)[-2] for client in range(NUM_CLIENTS)])
+        assert sorted(torch.cat([one.x for one in dealt.values()]).tolist()) == sorted(common.tolist())
+        return {
+            device: cross_entropy(saved_model(run, device)(one.x), one.y).item()
+            for device, one in dealt.items()
+        }
     if settings.get("data.kind") == "parts:common":
         return {device: loss_of(saved_model(run, device), range(NUM_CLIENTS)) for device in devices}
     if settings.get("data.kind") == "parts:grouped":
