@@ -84,7 +84,9 @@ def test_missing_key_has_the_default_of_the_release_that_wrote_the_file(study, c
     folder = study / "clients/run"
     edit(folder / "experiment.toml", "\nrounds = 4\n", "\n")
     assert stored_experiment(folder).rounds == load(folder / "experiment.toml").rounds == 4
-    assert notes()[0].endswith("0.10 wrote it, so its defaults apply to training.channels_last, rounds")
+    assert notes()[0].endswith(
+        "0.10 wrote it, so its defaults apply to data.test_mix, training.channels_last, rounds"
+    )
     edit(folder / "experiment.toml", "# hearsay 0.10.0", f"# hearsay {RELEASE}.0")
     assert stored_experiment(folder).rounds == Experiment().rounds
 

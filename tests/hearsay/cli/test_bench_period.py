@@ -87,10 +87,10 @@ def test_validation_does_not_end_a_measurement(tmp_path):
 def test_projection_has_the_rounds_of_the_file_and_counts_the_start_once(tmp_path):
     (tmp_path / "a.toml").write_text("devices = 2\nrounds = 200\n")
     request = parse_request(Options("", "", "", "", rounds="5", repeats="1", file=tmp_path / "a.toml"))
-    [wanted] = request.experiments.values()
+    [(case, wanted)] = request.experiments.items()
     one = make_measurement(0, period_wall_s=2.7, round_period_wall_s=2.0)  # ten rounds have taken 27 s
     record = make_record(planned_rounds=request.planned_rounds, cold_startup_wall_s=3.0)
-    found = _projected(RunMeasurement(one, 10, 40), wanted, record).measurement
+    found = _projected(RunMeasurement(one, 10, 40), case, wanted, record).measurement
     assert found.projected_wall_s == pytest.approx(3 + 27 + 190 * 2)
 
 

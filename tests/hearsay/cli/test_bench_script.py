@@ -72,7 +72,7 @@ def test_bad_input_leaves_no_files(shell, tmp_path):
     command = ("--", sys.executable, FAKE)
     faults = {
         (file,): "net.toml: its devices are scripts; add the script's command, as in -- python train.py",
-        (file, "--transport", "memory", *command): "net.toml with --transport memory: transport.kind",
+        (file, "--transport", "memory", *command): "transport.kind = memory",
         ("--params", "1M", *command): "--params: selects built-in cases; a script has its own model",
         ("--mount", ".", *command): "--mount: needs --compose",
         ("--compose", "--base-image", "./Dockerfile", *command): "expected the name of an image",

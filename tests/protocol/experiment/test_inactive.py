@@ -494,6 +494,7 @@ def test_needs_are_covered():
         r"|validation.cap_loss$"  # in tests/node/validation/test_capped_loss.py
         r"|data.(time|min_groups)$"  # in tests/node/workloads/data/test_held_out_rows.py
         r"|data.holdout$"  # in tests/node/workloads/data/test_holdout.py
+        r"|data.test_mix$"  # in tests/hearsay/sweeps/test_personal_studies.py
         r"|data.encoder"  # in tests/node/workloads/test_encoders.py
         r"|radio.analog.power_limit$"  # in tests/node/radio/test_paper_profile.py
         r"|training.max_round_steps$"  # in test_layers.py
