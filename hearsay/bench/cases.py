@@ -76,7 +76,7 @@ class Case(Size):
 
     @property
     def variation(self) -> str:
-        """The method and the settings of this case, as text."""
+        """The training method and the swept settings of this benchmark case, as a label."""
         return ", ".join(filter(None, (self.method, *self.settings)))
 
     @property

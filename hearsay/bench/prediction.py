@@ -21,7 +21,7 @@ CODECS = ("int8", "rotated")
 """The codecs that are tried, if the experiment accepts them and they shorten its frames."""
 WITHOUT_UPLOADS = ("training.evaluate=split", "runtime.site_files=local")
 MIN_GAIN = 0.02
-"""The share of the period that a change must save to be listed."""
+"""A change of a setting is suggested only if it saves this fraction of the predicted time per round."""
 _WORK, _EVALUATION = "the computing of the devices", "the evaluation"
 
 
@@ -72,11 +72,10 @@ def predict(
         if measured.projected_wall_s is not None and rounds is not None:
             once_s = measured.projected_wall_s - rounds * measured.usual_period_wall_s
             total_s = once_s + rounds * period_s + ending_wall_s(traffic, variant, link)
-        link_s = sum(part_s for name, part_s in parts_s.items() if name not in (_WORK, _EVALUATION))
-        of_larger_side = (
-            name for name in parts_s if (name in (_WORK, _EVALUATION)) == (2 * link_s < period_s)
-        )
-        largest = max(of_larger_side, key=parts_s.__getitem__)
+        of_devices = [_WORK, _EVALUATION]
+        of_link = [name for name in parts_s if name not in of_devices]
+        link_s = sum(parts_s[name] for name in of_link)
+        largest = max(of_devices if link_s < period_s / 2 else of_link, key=parts_s.__getitem__)
         prediction = Prediction(
             override=override,
             link_wall_s=link_s,

@@ -52,7 +52,7 @@ class Catalogue:
     def __init__(self, root: Path, *, live_since_ns: int | None = None) -> None:
         self.root = Path(os.path.realpath(root))
         self._live_since_ns = live_since_ns
-        """If the server belongs to a run: its start. Runs that were created before it are other ones."""
+        """With `--live`, when the server started, in Unix nanoseconds. Its run is created after that."""
         self.folders: dict[str, Path] = {}
         """Id -> folder at the last search: the newest run first, and each before its repetitions."""
         self.sweeps: dict[str, Path] = {}

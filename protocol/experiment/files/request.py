@@ -20,7 +20,7 @@ RECIPE = "recipe"
 FINE_TUNING = "fine-tuning"
 """The name of the stage that a method adds."""
 FINE_TUNING_SHARE = 0.1
-"""The share of each budget that is kept for this stage."""
+"""The fraction of each energy and time budget that is reserved for local fine-tuning."""
 FIRST_WITH_LAYERS = Release(0, 12)
 """In the folders of earlier releases, a stage is a part of the file, and an override may drop any setting."""
 
